@@ -1,4 +1,4 @@
-"""`make errors`: print docs/errors.md, the errors that clients can get, from their classes."""
+"""Print docs/errors.md, the reference of client-visible errors.  Run by ``make errors``."""
 
 from __future__ import annotations
 
@@ -10,28 +10,28 @@ from twistedetcd import errors
 HEAD = """\
 # Errors
 
-Made by `make errors` from `twistedetcd/errors.py`. [The client for Twisted](client.md) raises the class;
-others get the code and the text. What begins with `etcdserver:` is etcd's to the letter.
-[Failures](failures.md) says which of them come when something breaks, and what to do.
+[The Twisted client](client.md) raises the exception classes below; other clients receive the gRPC code and
+message. Messages that start with `etcdserver:` are identical to etcd's. For causes and recovery, see
+[Troubleshooting](troubleshooting.md). `make errors` generates this page from `twistedetcd/errors.py`.
 
-| class | code | text | when |
+| Class | gRPC code | Message | Meaning |
 | --- | --- | --- | --- |
 """
 
 
 def rows() -> Iterator[str]:
-    """Make a line for each class, in the order of the module."""
+    """Yield a table row for each error class, in definition order."""
     for kind in vars(errors).values():
         if inspect.isclass(kind) and issubclass(kind, errors.EtcdError) and kind is not errors.EtcdError:
             when = " ".join(inspect.getdoc(kind).split()).replace("``", "`")
-            text = f"`{kind.message}`" if kind.message else "says what is missing"
-            if type(errors.EtcdError.told(kind.code, kind.message)) is not kind:  # it has no words of its own
-                when += " The client for Twisted raises an `EtcdError`."
+            text = f"`{kind.message}`" if kind.message else "(names the missing feature)"
+            if type(errors.EtcdError.told(kind.code, kind.message)) is not kind:  # no unique message
+                when += " The Twisted client raises a plain `EtcdError`."
             yield f"| `{kind.__name__}` | `{kind.code.name}` | {text} | {when} |\n"
 
 
 def errors_page() -> str:
-    """Make the page."""
+    """Return the error reference as Markdown."""
     return HEAD + "".join(rows())
 
 

@@ -1,11 +1,11 @@
 """
-errors: every error of etcd's that a client or an operator can get, a class each.
+Exception classes for the errors that clients and operators can see.
 
-A client matches on the gRPC code and on every letter of the message, so both are facts of the wire.
-Source of the texts: upstream's api/v3rpc/rpctypes/error.go and server/etcdserver/api/v3rpc/util.go.
+Clients match the gRPC code and the exact message, so both are part of the wire protocol and must not change.
+etcd defines its messages in api/v3rpc/rpctypes/error.go and server/etcdserver/api/v3rpc/util.go.
 
-Yours to change: add an error; raise it anywhere.
-Never: one of these texts anywhere else; only gRPC's own (``grpc: ...``) stand where they arise.
+Any package may raise these errors, but none may duplicate their messages.  Only gRPC's own messages
+(``grpc: ...``) are defined where they are raised.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from functools import cache
 
 
 class Code(IntEnum):
-    """gRPC status codes, by their numbers on the wire."""
+    """The standard gRPC status codes."""
 
     OK = 0
     CANCELLED = 1
@@ -37,7 +37,7 @@ class Code(IntEnum):
 
 
 class EtcdError(Exception):
-    """A request was refused.  ``code`` and ``message`` are what the client sees."""
+    """Base class for failed requests.  The client receives ``code`` and ``message`` as the gRPC status."""
 
     code: Code = Code.UNKNOWN
     message: str = ""
@@ -49,55 +49,55 @@ class EtcdError(Exception):
 
     @classmethod
     def told(cls, code: Code, message: str) -> EtcdError:
-        """The error that somebody else has told of: of the class that says these words, if there is one."""
-        error = _by_words().get(message, cls)(message)
+        """Create the error for a received gRPC status, using the subclass that matches its message if any."""
+        error = _classes_by_message().get(message, cls)(message)
         error.code = code
         return error
 
 
 @cache
-def _by_words() -> dict[str, type[EtcdError]]:
+def _classes_by_message() -> dict[str, type[EtcdError]]:
     found: dict[str, type[EtcdError]] = {}
     kinds = [EtcdError]
     while kinds:
         kind = kinds.pop()
         kinds += kind.__subclasses__()
-        # gRPC says the words of NeverProposedError, too, when nobody knows what was done.
+        # gRPC also uses NeverProposedError's message for timeouts whose outcome is unknown.
         if kind.message and kind.__init__ is EtcdError.__init__ and kind is not NeverProposedError:
             found.setdefault(kind.message, kind)
     return found
 
 
 class EmptyKeyError(EtcdError):
-    """A key was left empty, in a request or anywhere inside a transaction."""
+    """The request, or an operation in a transaction, has an empty key."""
 
     code = Code.INVALID_ARGUMENT
     message = "etcdserver: key is not provided"
 
 
 class KeyNotFoundError(EtcdError):
-    """ignore_value or ignore_lease needs a key that exists; also an operation without a request."""
+    """A put used ``ignore_value`` or ``ignore_lease`` on a missing key, or a txn operation is empty."""
 
     code = Code.INVALID_ARGUMENT
     message = "etcdserver: key not found"
 
 
 class ValueProvidedError(EtcdError):
-    """ignore_value together with a value."""
+    """A put sets both ``ignore_value`` and a value."""
 
     code = Code.INVALID_ARGUMENT
     message = "etcdserver: value is provided"
 
 
 class LeaseProvidedError(EtcdError):
-    """ignore_lease together with a lease."""
+    """A put sets both ``ignore_lease`` and a lease."""
 
     code = Code.INVALID_ARGUMENT
     message = "etcdserver: lease is provided"
 
 
 class TooManyOpsError(EtcdError):
-    """More operations than ``--max-txn-ops``, counted along a path of nested transactions."""
+    """A transaction exceeds ``--max-txn-ops``, counted along each path of nested transactions."""
 
     code = Code.INVALID_ARGUMENT
     message = "etcdserver: too many operations in txn request"
@@ -111,35 +111,35 @@ class DuplicateKeyError(EtcdError):
 
 
 class InvalidSortOptionError(EtcdError):
-    """A sort order or target with an unknown number."""
+    """A range request has an unknown sort order or sort target."""
 
     code = Code.INVALID_ARGUMENT
     message = "etcdserver: invalid sort option"
 
 
 class CompactedError(EtcdError):
-    """The request asks for a revision below the compact revision; ask again at it or later."""
+    """The requested revision has been compacted.  Retry at the compact revision or later."""
 
     code = Code.OUT_OF_RANGE
     message = "etcdserver: mvcc: required revision has been compacted"
 
 
 class FutureRevisionError(EtcdError):
-    """The request asks for a revision above the current one."""
+    """The requested revision is greater than the store's current revision."""
 
     code = Code.OUT_OF_RANGE
     message = "etcdserver: mvcc: required revision is a future revision"
 
 
 class RequestTooLargeError(EtcdError):
-    """The proposal is above ``--max-request-bytes``."""
+    """The request is larger than ``--max-request-bytes``."""
 
     code = Code.INVALID_ARGUMENT
     message = "etcdserver: request is too large"
 
 
 class DefragmentationError(EtcdError):
-    """Too much was written while the store was copied."""
+    """Online defragmentation could not keep up with concurrent writes.  Retry under a lighter write load."""
 
     code = Code.RESOURCE_EXHAUSTED
     message = "the store changes faster than it can be copied; defragment it when less is written"
@@ -147,9 +147,9 @@ class DefragmentationError(EtcdError):
 
 class TooManyRequestsError(EtcdError):
     """
-    The member has as much unfinished work as it accepts.
+    The member is overloaded: it has reached its limit of pending requests.
 
-    The code is UNKNOWN because upstream's is: its table of codes lists the wrong value for this error.
+    The code is UNKNOWN to match etcd, whose error table fails to map this error.
     """
 
     code = Code.UNKNOWN
@@ -157,7 +157,7 @@ class TooManyRequestsError(EtcdError):
 
 
 class TooManyOfUserError(EtcdError):
-    """A user makes more requests than ``--user-requests-per-second``; others are not concerned."""
+    """The user exceeded the ``--user-requests-per-second`` rate limit.  Other users are not affected."""
 
     code = Code.RESOURCE_EXHAUSTED
     message = "twistedetcd: this user makes too many requests, try again in a second"
@@ -171,35 +171,35 @@ class LeaseNotFoundError(EtcdError):
 
 
 class LeaseExistError(EtcdError):
-    """There is a lease with that id already."""
+    """A lease with the requested ID already exists."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: lease already exists"
 
 
 class LeaseTTLTooLargeError(EtcdError):
-    """More than 9,000,000,000 seconds."""
+    """The requested lease TTL exceeds 9,000,000,000 seconds."""
 
     code = Code.OUT_OF_RANGE
     message = "etcdserver: too large lease TTL"
 
 
 class NotPrimaryError(EtcdError):
-    """The member stopped leading while a renewal waited.  Upstream has no code for it."""
+    """The member lost leadership during a lease renewal.  etcd assigns this error no specific code."""
 
     code = Code.UNKNOWN
     message = "not a primary lessor"
 
 
 class MemberExistError(EtcdError):
-    """There is a member with the new one's id already."""
+    """The new member's ID is already in use."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: member ID already exist"
 
 
 class PeerURLExistError(EtcdError):
-    """Another member has one of the peer URLs."""
+    """One of the peer URLs already belongs to another member."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: Peer URLs already exists"
@@ -207,9 +207,9 @@ class PeerURLExistError(EtcdError):
 
 class MemberNotEnoughStartedError(EtcdError):
     """
-    The change would leave too few members that ever started to make a quorum.
+    The membership change would leave too few started members to form a quorum.
 
-    The code is UNKNOWN because upstream's is: its table of codes lists the wrong value for this error.
+    The code is UNKNOWN to match etcd, whose error table fails to map this error.
     """
 
     code = Code.UNKNOWN
@@ -217,130 +217,130 @@ class MemberNotEnoughStartedError(EtcdError):
 
 
 class MemberBadURLsError(EtcdError):
-    """A new member has no peer URLs, or some that other members could not connect to."""
+    """The new member's peer URLs are missing, or are not valid addresses for peers to connect to."""
 
     code = Code.INVALID_ARGUMENT
     message = "etcdserver: given member URLs are invalid"
 
 
 class MemberNotFoundError(EtcdError):
-    """There is no member of that id, or there was one and it was removed: its id never comes back."""
+    """No current member has this ID.  The ID of a removed member is never reused."""
 
     code = Code.NOT_FOUND
     message = "etcdserver: member not found"
 
 
 class MemberNotLearnerError(EtcdError):
-    """The member to promote is a voter already."""
+    """The member to promote is already a voting member."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: can only promote a learner member"
 
 
 class LearnerNotReadyError(EtcdError):
-    """The learner to promote has too little of the leader's log."""
+    """The learner cannot be promoted until it has caught up with the leader's log."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: can only promote a learner member which is in sync with leader"
 
 
 class TooManyLearnersError(EtcdError):
-    """There are ``--max-learners`` already."""
+    """The cluster already has ``--max-learners`` learners."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: too many learner members in cluster"
 
 
 class UnhealthyError(EtcdError):
-    """Too few members were connected lately for a change of membership to be safe."""
+    """The membership change is unsafe because too few members have been connected recently."""
 
     code = Code.UNAVAILABLE
     message = "etcdserver: unhealthy cluster"
 
 
 class BadLeaderTransfereeError(EtcdError):
-    """Leadership cannot move to that member: it does not exist, or is a learner."""
+    """The target of a leadership transfer does not exist or is a learner."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: bad leader transferee"
 
 
 class NotLeaderError(EtcdError):
-    """Only the leader can do that, and this member is not."""
+    """The request must be sent to the leader, and this member is not the leader."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: not leader"
 
 
 class BadAnswerError(EtcdError):
-    """Another member's question or answer is not one that this member understands."""
+    """This member could not interpret an RPC request or response from a peer."""
 
     code = Code.INTERNAL
     message = "twistedetcd: a member of this cluster speaks in a way that another does not understand"
 
 
 class MemberRemovedError(EtcdError):
-    """The sender of a message was removed, or this member was; then its process ends."""
+    """The sending peer, or this member, was removed from the cluster.  A removed member exits."""
 
     code = Code.FAILED_PRECONDITION
     message = "the member has been permanently removed from the cluster"
 
 
 class NotSupportedForLearnerError(EtcdError):
-    """A learner serves only serializable ranges, and its own state."""
+    """The member is a learner, which serves only serializable reads and requests for its own status."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: rpc not supported for learner"
 
 
 class NoLeaderError(EtcdError):
-    """The client requires a member that knows a leader, and there is none."""
+    """The request requires a leader, and the member currently has none."""
 
     code = Code.UNAVAILABLE
     message = "etcdserver: no leader"
 
 
 class LeaderChangedError(EtcdError):
-    """Leadership moved while a read waited."""
+    """The leader changed while a linearizable read was pending."""
 
     code = Code.UNAVAILABLE
     message = "etcdserver: leader changed"
 
 
 class TimeoutError(EtcdError):
-    """The request was not committed, or the read not confirmed, in time."""
+    """A write was not committed, or a linearizable read was not confirmed, before the timeout."""
 
     code = Code.UNAVAILABLE
     message = "etcdserver: request timed out"
 
 
 class NeverProposedError(TimeoutError):
-    """A request was never proposed: there was no leader from its arrival to its deadline."""
+    """The request timed out without being proposed to raft, because there was no leader the whole time."""
 
     code = Code.DEADLINE_EXCEEDED
     message = "context deadline exceeded"
 
 
 class LeaderFailedError(TimeoutError):
-    """A request was not committed in time, and there was no leader for a part of it."""
+    """The request timed out, and the cluster had no leader for part of the wait."""
 
     message = "etcdserver: request timed out, possibly due to previous leader failure"
 
 
 class ConnectionLostError(TimeoutError):
-    """A request was not committed in time: this member cannot reach the leader, or the leader the others."""
+    """The request timed out while this member was disconnected from the leader, or the leader from peers."""
 
     message = "etcdserver: request timed out, possibly due to connection lost"
 
 
 class TransferTooSlowError(EtcdError):
-    """Leadership did not move in time."""
+    """The leadership transfer timed out."""
 
     message = "etcdserver: request timed out, leader transfer took too long"
 
 
 class AppliedTooSlowlyError(EtcdError):
-    """The entries committed before a question about a lease were not applied in time."""
+    """A lease request timed out waiting for previously committed entries to be applied."""
 
     code = Code.UNAVAILABLE
     message = "etcdserver: request timed out, waiting for the applied index took too long"
@@ -348,9 +348,9 @@ class AppliedTooSlowlyError(EtcdError):
 
 class NoSpaceError(EtcdError):
     """
-    The store has reached its quota; deletes, compactions and reads go on.
+    The database has reached its quota.  Reads, deletes and compactions still work.
 
-    The way back: delete keys, compact, then disarm the alarm NOSPACE.
+    To recover, delete keys, compact, and then disarm the NOSPACE alarm.
     """
 
     code = Code.RESOURCE_EXHAUSTED
@@ -358,123 +358,123 @@ class NoSpaceError(EtcdError):
 
 
 class CorruptError(EtcdError):
-    """The members' stores differ, and so nothing is changed until the alarm CORRUPT is disarmed."""
+    """The members' data is inconsistent.  Writes are rejected until the CORRUPT alarm is disarmed."""
 
     code = Code.DATA_LOSS
     message = "etcdserver: corrupt cluster"
 
 
 class UnknownActionError(EtcdError):
-    """An alarm request with an action that does not exist; such an entry ends an etcd."""
+    """An alarm request has an unknown action.  Applying such a request crashes etcd."""
 
     code = Code.INVALID_ARGUMENT
     message = "twistedetcd: there is no such action on alarms"
 
 
 class AuthNotEnabledError(EtcdError):
-    """There is nothing to log in to: every client may do everything.  Clients go on without a token then."""
+    """A client tried to log in while authentication is disabled.  It can continue without a token."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: authentication is not enabled"
 
 
 class RootUserNotExistError(EtcdError):
-    """Authentication needs a user called root."""
+    """Authentication cannot be enabled until the user ``root`` exists."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: root user does not exist"
 
 
 class RootRoleNotExistError(EtcdError):
-    """Authentication needs a user called root who has the role root."""
+    """Authentication cannot be enabled until the user ``root`` has the role ``root``."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: root user does not have root role"
 
 
 class UserAlreadyExistError(EtcdError):
-    """There is a user of that name."""
+    """A user with this name already exists."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: user name already exists"
 
 
 class UserEmptyError(EtcdError):
-    """A user without a name; or a request that does not say who makes it, while authentication is on."""
+    """The user name is empty, or authentication is enabled and the request has no credentials."""
 
     code = Code.INVALID_ARGUMENT
     message = "etcdserver: user name is empty"
 
 
 class UserNotFoundError(EtcdError):
-    """There is no user of that name."""
+    """The user does not exist."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: user name not found"
 
 
 class RoleAlreadyExistError(EtcdError):
-    """There is a role of that name."""
+    """A role with this name already exists."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: role name already exists"
 
 
 class RoleNotFoundError(EtcdError):
-    """There is no role of that name."""
+    """The role does not exist."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: role name not found"
 
 
 class RoleEmptyError(EtcdError):
-    """A role without a name."""
+    """The role name is empty."""
 
     code = Code.INVALID_ARGUMENT
     message = "etcdserver: role name is empty"
 
 
 class NameTooLongError(EtcdError):
-    """The name of a user or a role is a key of the storage engine, and not all take longer ones."""
+    """A user or role name exceeds 500 bytes, the longest key that every storage backend supports."""
 
     code = Code.INVALID_ARGUMENT
     message = "twistedetcd: the name of a user or role has at most 500 bytes"
 
 
 class AuthFailedError(EtcdError):
-    """No such user, or not that user's password; a client is not told which."""
+    """The user does not exist or the password is wrong.  The error does not reveal which."""
 
     code = Code.INVALID_ARGUMENT
     message = "etcdserver: authentication failed, invalid user ID or password"
 
 
 class NoPasswordUserError(EtcdError):
-    """A user who has no password cannot log in with one.  Upstream has no code for it."""
+    """Password login was attempted for a passwordless user.  etcd assigns this error no specific code."""
 
     message = "auth: authentication failed, password was given for no password user"
 
 
 class PasswordTooLongError(EtcdError):
-    """bcrypt takes 72 bytes and would ignore the others.  Upstream has no code for it."""
+    """The password exceeds bcrypt's 72-byte limit.  etcd assigns this error no specific code."""
 
     message = "bcrypt: password length exceeds 72 bytes"
 
 
 class VerifyOnlyError(EtcdError):
-    """The member was given a public key alone: it can check tokens, and make none."""
+    """The member has only a JWT public key, so it can verify tokens but cannot issue them."""
 
     message = "auth: token signing attempted with verify-only key"
 
 
 class PermissionNotGivenError(EtcdError):
-    """A request to grant a permission does not say which."""
+    """A request to grant a permission to a role does not specify the permission."""
 
     code = Code.INVALID_ARGUMENT
     message = "etcdserver: permission not given"
 
 
 class PermissionDeniedError(EtcdError):
-    """The user may not do that."""
+    """The user lacks the permission that the request requires."""
 
     code = Code.PERMISSION_DENIED
     message = "etcdserver: permission denied"
@@ -488,28 +488,28 @@ class RoleNotGrantedError(EtcdError):
 
 
 class PermissionNotGrantedError(EtcdError):
-    """The role does not have that permission, key and end alike."""
+    """The role has no permission with exactly this key and range end."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: permission is not granted to the role"
 
 
 class InvalidAuthTokenError(EtcdError):
-    """A token that nobody has, or not any more; the client logs in again."""
+    """The auth token is unknown or no longer valid.  The client must authenticate again."""
 
     code = Code.UNAUTHENTICATED
     message = "etcdserver: invalid auth token"
 
 
 class InvalidAuthManagementError(EtcdError):
-    """A change that would leave nobody with all rights, or a permission for no key."""
+    """The change would remove root access, or grants a permission on an empty key range."""
 
     code = Code.INVALID_ARGUMENT
     message = "etcdserver: invalid auth management"
 
 
 class AuthOldRevisionError(EtcdError):
-    """Users or roles changed since the request's user was known; the client logs in again."""
+    """Users or roles changed after the request was authenticated.  The client must authenticate again."""
 
     code = Code.INVALID_ARGUMENT
     message = "etcdserver: revision of auth store is old"
@@ -537,63 +537,63 @@ class ClusterVersionUnavailableError(EtcdError):
 
 
 class DowngradeInProcessError(EtcdError):
-    """The cluster is being downgraded already."""
+    """A cluster downgrade is already in progress."""
 
     code = Code.FAILED_PRECONDITION
     message = "etcdserver: cluster has a downgrade job in progress"
 
 
 class UnknownMethodError(EtcdError):
-    """A downgrade request with an action that does not exist.  Upstream has no code for it."""
+    """A downgrade request has an unknown action.  etcd assigns this error no specific code."""
 
     message = "etcdserver: unknown method"
 
 
 class NotCapableError(EtcdError):
-    """Some member cannot carry out what would be in the log, or does not say that it can."""
+    """The request needs a capability that at least one member lacks or has not advertised."""
 
     code = Code.FAILED_PRECONDITION
 
 
 class EmptyWatchRangeError(EtcdError):
-    """A watch's range ends before it begins; sent in a response, and the stream goes on."""
+    """The watch's key range is empty.  Reported in a watch response; the stream stays open."""
 
     message = "mvcc: watcher range is empty"
 
 
 class DuplicateWatchIDError(EtcdError):
-    """The watch id is in use on its stream; sent in a response, and the stream goes on."""
+    """The watch ID is already in use on the stream.  Reported in a watch response; the stream stays open."""
 
     message = "mvcc: duplicate watch ID provided on the WatchStream"
 
 
 class UnreadResponsesError(EtcdError):
-    """A stream's client keeps sending requests, and does not read the responses."""
+    """The client keeps sending requests on a stream without reading the responses."""
 
     code = Code.RESOURCE_EXHAUSTED
     message = "twistedetcd: too many responses unread on this stream"
 
 
 class SessionExpiredError(EtcdError):
-    """A client that waited for a lock has lost its place: its lease ended, or its key was deleted."""
+    """The client's lease expired, or its key was deleted, while it was waiting for a lock."""
 
     message = "mutex: session is expired"
 
 
 class ElectionNotLeaderError(EtcdError):
-    """The candidate does not lead: it was not elected, has resigned, or its lease ended."""
+    """The candidate is not the election's leader: it was not elected, resigned, or its lease expired."""
 
     message = "election: not leader"
 
 
 class ElectionNoLeaderError(EtcdError):
-    """There is no candidate."""
+    """The election has no leader because it has no candidates."""
 
     message = "election: no leader"
 
 
 class MissingLeaderKeyError(EtcdError):
-    """A request about an election's leader does not name its key."""
+    """An election request is missing the required leader key."""
 
     message = '"leader" field must be provided'
 
@@ -606,76 +606,76 @@ class StoppedError(EtcdError):
 
 
 class ClientClosedError(StoppedError):
-    """The application has closed the client that it calls."""
+    """The application closed the client before or during the call."""
 
     message = "the client was closed"
 
 
 class InvalidClientAPIVersionError(EtcdError):
-    """Metadata ``client-api-version`` is not valid UTF-8."""
+    """The ``client-api-version`` call metadata is not valid UTF-8."""
 
     code = Code.INVALID_ARGUMENT
     message = "etcdserver: invalid client api version"
 
 
 class UnknownServiceNameError(EtcdError):
-    """The health service was asked about a service other than the empty one."""
+    """A gRPC health check named a service.  Only the empty service name is supported."""
 
     code = Code.NOT_FOUND
     message = "unknown service"
 
 
 class SnapshotBrokenOffError(EtcdError):
-    """The engine could not be read while a snapshot was sent to a client; the member's log says why."""
+    """A backend read failed while a snapshot was being sent to a client.  See the member's log."""
 
     code = Code.INTERNAL
     message = "twistedetcd: the snapshot broke off, since the store could not be read"
 
 
 class UnsupportedError(EtcdError):
-    """A method of etcd's API that this version does not serve yet."""
+    """This version does not implement the requested method of etcd's API."""
 
     code = Code.UNIMPLEMENTED
 
 
-# Errors for the operator: one sentence, and the process ends with status 1.
+# Fatal errors.  The process prints the message and exits with status 1.
 
 
 class MemberError(Exception):
-    """The member cannot start or go on; the text is one sentence for the operator."""
+    """The member cannot start or keep running.  The message is one sentence addressed to the operator."""
 
 
 class BackendError(MemberError):
-    """The storage engine refused: locked, unreadable, full, or of another format."""
+    """The storage backend is locked, unreadable, full, or in an unsupported format."""
 
 
 class StoreInDoubtError(BackendError):
-    """A store has a copy, and the disk does not say which of the two a start will find: use neither."""
+    """Replacing the database with a copy failed, and a restart could find either one.  Use neither."""
 
 
 class WALError(MemberError):
-    """The log cannot be used; the text names the file."""
+    """The WAL is unusable.  The message names the affected file."""
 
 
 class WALCorruptError(WALError):
-    """A record that was once durable does not read back: file and offset are in the text."""
+    """A previously synced WAL record is corrupt.  The message gives the file and offset."""
 
 
 class WALSnapshotError(WALError):
-    """The log does not vouch for a snapshot: it has no record of it that was committed, or begins later."""
+    """The WAL has no committed record of the requested snapshot, or starts after that snapshot."""
 
 
 class WALClosedError(WALError):
-    """The log was closed, or an earlier save failed."""
+    """The WAL was closed, or an earlier save failed."""
 
 
 class SnapshotImageError(MemberError):
-    """The image of a store cannot be used; the text names the file, and page and reason."""
+    """A database snapshot is unusable.  The message gives the file, the page and the reason."""
 
 
 class ConfigError(MemberError):
-    """Flags that cannot work together; ends the process with status 1."""
+    """The configuration is invalid or has conflicting flags.  The process exits with status 1."""
 
 
 class UsageError(ConfigError):
-    """A flag that is not known or does not parse; ends the process with status 2, as upstream's does."""
+    """A flag is unknown or its value cannot be parsed.  The process exits with status 2, as etcd does."""

@@ -1,8 +1,8 @@
 """
-interfaces: every contract between the rooms, in one place.
+The interfaces between twistedetcd's packages, including those that plugins implement.
 
-Read this file first.  Each contract says what an implementer must not get wrong: types, units, order, and
-what is durable when.  A contract is real when a second implementation passes the same tests.
+Each interface specifies what an implementation must guarantee: types, units, ordering and durability.
+All implementations of an interface must pass the same tests.
 """
 
 from __future__ import annotations
@@ -27,45 +27,46 @@ if TYPE_CHECKING:
     from twistedetcd.wire import SnapshotRecord
 
 Batch: TypeAlias = Mapping[bytes, Mapping[bytes, bytes | None]]
-"""What one backend transaction writes: bucket, then key, then value; ``None`` deletes the key.
+"""The writes of one backend transaction, as ``{bucket: {key: value}}``; a ``None`` value deletes the key.
 
-The insertion order of a bucket's keys carries no meaning.
+The order of keys within a bucket is not significant.
 """
 
 T = TypeVar("T")
 Work: TypeAlias = Generator[None, None, T]
 """
-Slow work: each ``next()`` does a slice, short enough for a reactor turn; the return value is the result.
+A long-running task written as a generator, whose return value is the task's result.
 
-A caller that gives it up half-way closes the generator.
+Each ``next()`` runs one step, short enough for a reactor iteration.  Close the generator to cancel the task.
 """
 
 
 class IReadTransaction(Interface):
     """
-    A consistent view of a backend, for use only in the thread that opened it.
+    A consistent, read-only view of a backend, usable only in the thread that opened it.
 
-    A view never changes, never waits for the writer, and the writer never waits for it.  It pins old pages
-    until it is renewed or closed, so hold one, not many.
+    The view does not see later writes, and readers and the writer never block each other.  It pins old
+    database pages until it is renewed or closed, so avoid holding several at once.
     """
 
     def get(bucket: bytes, key: bytes) -> bytes | None:
-        """The value of ``key``, or ``None``.  A bucket that was never written to reads as empty."""
+        """Return the value of ``key``, or ``None``.  A bucket that was never written to is empty."""
 
     def get_many(bucket: bytes, keys: Sequence[bytes]) -> list[bytes]:
-        """The values of those ``keys`` that exist, in the order of ``keys``."""
+        """Return the values of ``keys`` in the same order, skipping keys that do not exist."""
 
     def range(bucket: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         """
-        Pairs with ``start`` <= key < ``end`` in ascending byte order; to the bucket's end when ``end`` is
-        ``None``.  The iterator is valid until the view is renewed or closed.
+        Iterate over the key-value pairs in [``start``, ``end``) in ascending byte order.
+
+        An ``end`` of ``None`` means no upper bound.  Renewing or closing the view invalidates the iterator.
         """
 
     def buckets() -> list[bytes]:
-        """The names of all buckets ever written to, ascending."""
+        """Return the sorted names of all buckets ever written to."""
 
     def renew() -> None:
-        """Move on to the newest committed state; iterators taken before must not be used again."""
+        """Advance the view to the latest committed state, invalidating existing iterators."""
 
     def close() -> None:
         """Release the view.  Closing twice is allowed; any other call afterwards is a programming error."""
@@ -73,49 +74,48 @@ class IReadTransaction(Interface):
 
 class IBackend(Interface):
     """
-    Named buckets of ordered byte keys (1 to 500 bytes), on disk or in memory.  Synchronous.
+    A synchronous storage backend: named buckets of ordered keys (1 to 500 bytes), on disk or in memory.
 
-    One writer at a time: `write` is called on the one writer thread that the server owns, and a write
-    transaction begins and ends inside that call.  Views are read on the reactor thread meanwhile.
+    The server calls `write` from a single writer thread, and each write transaction begins and ends within
+    that call.  Read transactions are used concurrently on the reactor thread.
     """
 
     def read() -> IReadTransaction:
-        """A view of all that was committed when this was called."""
+        """Open a read transaction that sees everything committed before this call."""
 
     def write(batch: Batch) -> None:
         """
-        Apply the whole batch, or nothing.  On return it is durable, if the engine is durable at all.
+        Commit a batch atomically.  A durable backend must have synced it to disk before returning.
 
         Raises:
-            BackendError: The engine refused (disk full, I/O error).  Nothing of the batch was written; the
-                member stops.
+            BackendError: The commit failed (disk full, I/O error) and wrote nothing.  The member stops.
         """
 
     def size_bytes() -> int:
-        """Bytes the store occupies on the disk, free pages included."""
+        """Return the size of the database on disk, including free pages."""
 
     def size_in_use_bytes() -> int:
-        """`size_bytes` less the pages that are free for re-use."""
+        """Return the size of the database, excluding pages that are free for reuse."""
 
     def close() -> None:
-        """Close files and locks.  Views must be closed before."""
+        """Close files and release locks.  All read transactions must already be closed."""
 
-    durable = Attribute("Whether what was written is there after a crash; if not, the log is kept whole.")
+    durable = Attribute("Whether commits survive a crash.  If false, the member retains its entire WAL.")
 
 
 class IBoundedBatches(Interface):
-    """Provided by a backend that cannot take large batches quickly; optional."""
+    """Optional interface that limits the batch size, for a backend that commits large batches slowly."""
 
-    batch_operations_max = Attribute("The most keys in a batch, as far as one log entry does not write more.")
+    batch_operations_max = Attribute("Maximum keys per batch, unless a single raft entry writes more.")
 
 
 class PluginOption(NamedTuple):
     """
-    An option of a plugin.
+    The definition of an ``OPTION=VALUE`` setting that a plugin accepts.
 
     Attributes:
-        parse: Converts the text that the user typed; raises `ValueError`, whose text says what is allowed.
-        help: One line.
+        parse: Converts the value from text, or raises a `ValueError` that describes the allowed values.
+        help: One-line description of the option.
     """
 
     parse: Callable[[str], Any]
@@ -124,556 +124,557 @@ class PluginOption(NamedTuple):
 
 class IBackendFactory(Interface):
     """
-    A plugin (also provide `twisted.plugin.IPlugin`) that makes backends.
+    A plugin that opens storage backends.  It must also provide `twisted.plugin.IPlugin`.
 
-    ``--backend NAME`` finds it, and ``--backend NAME:OPTION=VALUE,OPTION=VALUE`` sets its options.  A factory
-    of engines that keep nothing may say so by an attribute ``durable``, false: then the engine of the
-    directory may change.  An attribute ``files`` may name the files and
-    directories that its engines make: they are removed when a store has moved to an engine of another kind.
+    Select it with ``--backend NAME`` or ``--backend NAME:OPTION=VALUE,OPTION=VALUE``.
+
+    Two further attributes are optional.  ``durable = False`` declares that the backend persists nothing,
+    which allows the data directory to switch backends.  ``files`` lists the files and directories that the
+    backend creates; they are removed after the data is migrated to a different backend.
     """
 
-    name = Attribute("What the user types after ``--backend``: a lower-case word.")
-    help = Attribute("One line that says what this engine is good for.")
-    options = Attribute("A `PluginOption` by the name of each option, lower-case words with hyphens.")
+    name = Attribute("The lower-case name that selects this plugin in ``--backend``.")
+    help = Attribute("One-line description of the backend.")
+    options = Attribute("Maps each option name (lower case, hyphenated) to its `PluginOption`.")
 
     def open(directory: str, **options: Any) -> IBackend:
         """
-        Open the backend in an existing directory, creating the backend when there is none yet.
+        Open the backend in an existing directory, creating an empty database if there is none.
+
+        A durable backend must make all readable data durable before returning, because a raft snapshot may
+        depend on it.  That includes data that a killed process wrote but did not sync.  If an earlier fsync
+        may have failed, rewrite the data: Linux marks the pages clean, so a second fsync would skip them.
 
         Args:
-            directory: Where the backend keeps its files.
-            options: The values of the options that the user set, by name, with underscores for hyphens.
-
-        All that a durable backend shows after this call is durable, since a raft snapshot may rest on it:
-        data that a killed process wrote but did not sync is made durable now.  Where an earlier sync may
-        have failed, another sync is not enough: Linux takes the lost data for synced, so write it again.
+            directory: The directory for the backend's files.
+            options: The parsed options that the user set, with hyphens in names replaced by underscores.
 
         Raises:
-            BackendError: Locked by another process, unreadable, or of another format; the text is one
-                sentence for the operator.
+            BackendError: The database is locked by another process, unreadable, or in a different format.
+                The message is shown to the operator and should be one sentence.
         """
 
 
 class IOverlay(Interface):
-    """A backend's buckets, overlaid with the writes that the backend does not have yet."""
+    """A write buffer over a backend: reads see committed data merged with uncommitted writes."""
 
     def get(bucket: bytes, key: bytes) -> bytes | None:
-        """The value of a key, or ``None``."""
+        """Return the value of a key, or ``None`` if it does not exist."""
 
     def range(bucket: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs in [``start``, ``end``) in key order; must be used up before the next write."""
+        """Iterate over pairs in [``start``, ``end``) in key order.  A write invalidates the iterator."""
 
     def put(bucket: bytes, key: bytes, value: bytes) -> None:
         """
-        Write, or overwrite, one key.
+        Set the value of a key.
 
-        It reaches the engine in one batch with everything else that the same log entry writes.
+        All writes of one raft entry are committed to the backend in the same batch.
         """
 
     def delete(bucket: bytes, key: bytes) -> None:
-        """Delete one key; no error when it does not exist."""
+        """Delete a key if it exists."""
 
 
 class IFile(Interface):
     """
-    An open file of `IFiles`.  Offsets and sizes in bytes; a write past the end fills the gap with zeros.
+    A file opened through `IFiles`.  Offsets and sizes are in bytes; writing past the end zero-fills the gap.
 
-    What was written is durable only after `sync` returned: before that, a crash may keep any subset of
-    the written 512-byte sectors.
+    Writes are durable only after `sync` returns.  Until then, a crash may preserve any subset of the written
+    512-byte sectors.
     """
 
-    name = Attribute("The path it was opened with, for errors; set it when the file gets another one.")
+    name = Attribute("The file's path, used in error messages.  Update it after renaming the file.")
 
     def read(offset: int, length: int) -> bytes:
-        """Up to ``length`` bytes from ``offset``; fewer only at the end of the file."""
+        """Read ``length`` bytes at ``offset``.  A short read occurs only at the end of the file."""
 
     def write(offset: int, data: bytes) -> None:
         """
         Write all of ``data`` at ``offset``.
 
         Raises:
-            OSError: The disk refused; part of the data may have been written.
+            OSError: The write failed; part of the data may have been written.
         """
 
     def truncate(size: int) -> None:
-        """Cut, or extend with zeros, to ``size`` bytes."""
+        """Truncate or zero-extend the file to ``size`` bytes."""
 
     def size() -> int:
-        """The current length in bytes."""
+        """Return the file's current size in bytes."""
 
     def sync() -> None:
         """
-        Make data and length durable (``fdatasync``).
+        Make the file's contents and size durable (``fdatasync``).
 
         Raises:
-            OSError: The disk refused.  What was written since the last `sync` must then be taken as lost: a
-                second call that succeeds proves nothing.
+            OSError: The sync failed.  Treat all writes since the previous `sync` as lost, even if a retry
+                succeeds.
         """
 
     def lock() -> None:
         """
-        Take an exclusive lock, held until `close`.  Two opens in one process exclude each other as well.
+        Lock the file exclusively until `close`.  The lock also excludes other handles in this process.
 
         Raises:
-            BlockingIOError: Another process, or another open of the file, holds the lock.
+            BlockingIOError: Another process or file handle holds the lock.
         """
 
     def close() -> None:
-        """Close, without syncing.  Closing twice is allowed."""
+        """Close the file without syncing it.  Closing twice is allowed."""
 
 
 class IFiles(Interface):
     """
-    The part of a file system that the log and the snapshots need.
+    The file system operations that the WAL and the snapshot files require.
 
-    Creating, renaming and removing a name is durable only after `sync_directory` of the directory that
-    holds it returned; before that, a crash may undo any of them that no surviving one depends on.
-    Directories are made with mode 0700, files with mode 0600.  An `OSError` names the file.
+    A create, rename or remove is durable only after `sync_directory` returns for the parent directory.
+    Until then, a crash may undo any such operation that no surviving operation depends on.
+    Directories are created with mode 0700 and files with mode 0600.  Every `OSError` includes the path.
     """
 
     def open(path: str, create: bool = False) -> IFile:
         """
-        Open for reading and writing.
+        Open a file for reading and writing.
 
         Args:
-            path: The file.
-            create: Make an empty file, which must not exist yet.
+            path: The path of the file.
+            create: Create an empty file, which must not exist yet.
 
         Raises:
-            FileNotFoundError: Not there, and ``create`` is false.
-            FileExistsError: There, and ``create`` is true.
-            OSError: The disk refused.
+            FileNotFoundError: The file does not exist and ``create`` is false.
+            FileExistsError: The file exists and ``create`` is true.
+            OSError: Disk I/O failed.
         """
 
     def exists(path: str) -> bool:
-        """Whether a file or directory of that name is there."""
+        """Return whether a file or directory exists at ``path``."""
 
     def list(directory: str) -> list[str]:
-        """Names in the directory, ascending; empty when there is no such directory."""
+        """Return the sorted names in a directory, or an empty list if it does not exist."""
 
     def make_directory(path: str) -> None:
-        """Make a directory and its parents; no error when it is there."""
+        """Create a directory and its parents unless they already exist."""
 
     def rename(source: str, target: str) -> None:
         """
-        Rename within a directory, atomically, replacing a file that is at ``target``.
+        Atomically rename a file or directory within its parent, replacing any file at ``target``.
 
-        Works for directories too, and open files stay open.
+        Open file handles remain valid.
         """
 
     def remove(path: str) -> None:
-        """Remove a file; no error when it is not there."""
+        """Remove a file if it exists."""
 
     def remove_directory(path: str) -> None:
-        """Remove a directory and all that is in it; no error when it is not there."""
+        """Remove a directory recursively if it exists."""
 
     def sync_directory(path: str) -> None:
-        """Make the directory's names durable."""
+        """Fsync a directory, making changes to its entries durable."""
 
 
 class Recovered(NamedTuple):
-    """What a log holds after a snapshot."""
+    """The state recovered by reading the WAL from a snapshot onward."""
 
     metadata: bytes
-    """What the log was given when it was created: it says whose log this is."""
+    """The metadata passed when the WAL was created, which identifies the member that owns it."""
     hard_state: HardState
-    """The last one saved; zeros when there was none."""
+    """The last hard state saved; all zeros if none was saved."""
     entries: list[Entry]
-    """Contiguous, from the snapshot's index + 1 on, or from that of ``left_out`` + 1."""
+    """Contiguous raft entries, starting right after the snapshot, or after ``left_out`` if that is set."""
     snapshots: list[SnapshotRecord]
     """Every snapshot record read, oldest first."""
     broken_copy: str | None = None
-    """Where the last segment was copied to before its torn end was cut off; ``None`` when it was whole."""
+    """Path of the last segment's backup, made before truncating a torn write; ``None`` if it was intact."""
     left_out: tuple[int, int] | None = None
-    """Index and term of the last entry left out because the backend has it; ``None`` if none was."""
+    """Index and term of the last entry skipped because it is already applied; ``None`` if none was."""
     changes: Sequence[Entry] = ()
-    """The changes of membership among the entries left out."""
+    """The membership changes among the skipped entries."""
 
 
 class IWAL(Interface):
     """
-    The write-ahead log.  One writer: wait for each Deferred before the next call.
+    An append-only write-ahead log with a single writer, which waits for each Deferred before the next call.
 
-    Append only.  After a failure it stays closed and the member stops: memory and disk may differ.
+    After a failed write, memory and disk may disagree, so the WAL stays closed and the member stops.
     """
 
     def save(state: HardState | None, entries: Sequence[Entry]) -> Deferred[None]:
         """
-        Append the entries, then the hard state; fire once what must be durable is on the disk.
+        Append raft entries, followed by the hard state.
 
-        Entries, and a changed term or vote, are synced before the Deferred fires.  A hard state that moved
-        only its commit index may wait in memory for a later write: the member learns that index again.
+        Entries and a changed term or vote must be synced before the Deferred fires.  If only the commit index
+        changed, the hard state may be buffered until a later write, since raft can recover that index.
 
         Args:
             state: Term, vote and commit index; ``None`` when unchanged.
-            entries: Contiguous by index.  One at or below the last saved index replaces it and everything
-                after it.
+            entries: Entries with contiguous indexes.  An entry whose index is already in the WAL replaces
+                the saved entry and all later ones.
 
         Raises:
-            WALClosedError: The log was closed, or an earlier save failed.
-            OSError: The disk refused.
+            WALClosedError: The WAL was closed, or an earlier save failed.
+            OSError: Disk I/O failed.
         """
 
     def save_snapshot(
         index: int, term: int, conf_state: ConfState, state: HardState | None = None
     ) -> Deferred[None]:
         """
-        Append the record of a snapshot that is already durable; fire once the record is durable, too.
+        Append a record for an already durable snapshot, and fire once the record is synced.
 
-        The hard state is written after the record.  The log vouches for the snapshot, so that a restart may
-        begin at it, once a hard state commits its index.  In the other order, a torn write could commit an
-        index that the log does not have.
+        A restart may use the snapshot once the WAL has both this record and a hard state that commits its
+        index.  Write the hard state after the record: otherwise a torn write could commit an index that the
+        WAL does not contain.
 
         Args:
-            index: The snapshot's last entry, which is committed.
+            index: The index of the snapshot's last entry, which is committed.
             term: That entry's term.
-            conf_state: The configuration at that entry.
+            conf_state: The raft configuration at that entry.
             state: The hard state, if the snapshot is from another member; ``None`` when unchanged.
 
         Raises:
-            WALClosedError: The log was closed, or an earlier save failed.
-            OSError: The disk refused.
+            WALClosedError: The WAL was closed, or an earlier save failed.
+            OSError: Disk I/O failed.
         """
 
     def release_to(index: int) -> None:
         """
-        Release what a restart at the snapshot at ``index``, or at a later one, does not need.
+        Release the WAL data that is not needed to restart from the snapshot at ``index`` or a later one.
 
-        Call it once that snapshot's record was saved.  What is released may stay on the disk until `purge`.
+        Call this after saving that snapshot's record.  Released data may remain on disk until `purge`.
 
         Raises:
-            WALClosedError: The log was closed, or an earlier save failed.
+            WALClosedError: The WAL was closed, or an earlier save failed.
         """
 
     def cut() -> Deferred[None]:
         """
-        Begin a new segment, if the log has any, as `save` does by itself when one is full.
+        Start a new segment, if the WAL is segmented.  `save` does this automatically when a segment is full.
 
         Raises:
-            WALClosedError: The log was closed, or an earlier save failed.
-            OSError: The disk refused.
+            WALClosedError: The WAL was closed, or an earlier save failed.
+            OSError: Disk I/O failed.
         """
 
     def purge(keep: int) -> Deferred[int]:
         """
-        Remove the oldest released pieces, outside the reactor's thread; may be called during a save.
+        Delete the oldest released segments, off the reactor thread.  This may run concurrently with a save.
 
         Args:
-            keep: How many pieces, released or not, stay at least; 0 for all.
+            keep: Minimum number of segments to retain, released or not; 0 retains all.
 
         Returns:
-            Fires with how many were removed.  Wait for it before the next call, and before reopening the log.
+            The number of segments deleted.  Wait for the result before purging again or reopening the WAL.
 
         Raises:
-            OSError: The disk refused to remove one.
+            OSError: A segment could not be deleted.
         """
 
     def read_all() -> Recovered:
         """
-        Read a reopened log; called once, before anything is saved.  Blocks.
+        Read a reopened WAL.  This call blocks, and is made once, before the first save.
 
         Returns:
-            Everything after the snapshot that it was opened at: contiguous entries, and the last hard state.
-            All of it is durable by now, also what an earlier process failed to sync.
+            The contiguous entries after the snapshot at which the WAL was opened, and the last hard state.
+            Everything returned must be durable, including data that an earlier process failed to sync.
 
         Raises:
-            WALSnapshotError: The log does not vouch for that snapshot: no record of it, or one above the
-                commit index.  Nothing was changed.
-            WALCorruptError: A record that was once durable does not read back.  Nothing was changed.
-            OSError: The disk refused.
+            WALSnapshotError: The WAL has no record of that snapshot, or the snapshot is above the commit
+                index.  The WAL is left unmodified.
+            WALCorruptError: A previously synced record is corrupt.  The WAL is left unmodified.
+            OSError: Disk I/O failed.
         """
 
     def close() -> None:
-        """Release files and locks; nothing is synced that `save` did not sync."""
+        """Close files and release locks, without syncing buffered data."""
 
-    size_bytes = Attribute("Bytes on the disk, padding included; falls only in `purge`.")
+    size_bytes = Attribute("Size of the WAL on disk, including padding.  Only `purge` reduces it.")
 
 
 class IBoundedWAL(IWAL):
-    """A log that a member starts from without having all of it in memory; optional."""
+    """Optional interface for a WAL that can be replayed at startup without loading all of it into memory."""
 
     entry_bytes = Attribute(
-        "Bytes of all entries saved since it was opened, and of those read then: how much a start may read."
+        "Total size of the entries read at open or saved since: the amount that a restart may have to read."
     )
 
     def read_all(applied_index: int = 0) -> Recovered:
         """
-        As `IWAL.read_all`.
+        Read a reopened WAL like `IWAL.read_all`, skipping entries that are already applied.
 
         Args:
-            applied_index: The last entry that the backend has; most of those up to it may be left out.
+            applied_index: The last index committed to the backend.  Most entries up to it may be omitted.
         """
 
 
 class IWALFactory(Interface):
     """
-    A plugin (also provide `twisted.plugin.IPlugin`) that makes logs.
+    A plugin that creates and opens WALs.  It must also provide `twisted.plugin.IPlugin`.
 
-    ``--wal NAME`` finds it, and ``--wal NAME:OPTION=VALUE,OPTION=VALUE`` sets its options.  All its calls
-    block.  Each gets ``files``, the `IFiles` that the member is on, which is the machine's own file system
-    unless the member is simulated, and ``directory``, where the log is or will be.
+    Select it with ``--wal NAME`` or ``--wal NAME:OPTION=VALUE,OPTION=VALUE``.  All methods block.  Each takes
+    ``files``, the member's `IFiles` (the real file system, except in simulations), and ``directory``, the
+    path of the WAL directory.
     """
 
-    name = Attribute("What the user types after ``--wal``: a lower-case word.")
-    help = Attribute("One line that says what this log is good for.")
-    options = Attribute("As for `IBackendFactory`.")
+    name = Attribute("The lower-case name that selects this plugin in ``--wal``.")
+    help = Attribute("One-line description of the WAL implementation.")
+    options = Attribute("Maps each option name (lower case, hyphenated) to its `PluginOption`.")
 
     def exists(files: IFiles, directory: str) -> bool:
-        """Whether a log of this kind is there, damaged or not.  One partly created does not count."""
+        """Return whether a WAL of this type exists.  A corrupt one counts; a partly created one does not."""
 
     def check_free(files: IFiles, directory: str) -> None:
         """
-        Check that nobody uses a log that exists, and change nothing: a start may try this many times.
+        Check that an existing WAL is not locked.  Startup may poll this, so it must not modify anything.
 
         Raises:
-            WALError: Another process, or another member of this one, uses it; the cause is a
-                `BlockingIOError`.
+            WALError: Another process, or another member in this process, holds the lock.  The exception's
+                ``__cause__`` is a `BlockingIOError`.
         """
 
     def snapshots(files: IFiles, directory: str) -> set[tuple[int, int]]:
-        """Index and term of each snapshot that the log vouches for: it was recorded, and is committed."""
+        """Return the index and term of every snapshot that is both recorded and committed in the WAL."""
 
     def create(files: IFiles, directory: str, metadata: bytes, keeping: Any, **options: Any) -> IWAL:
         """
-        Make a log, ready to save; durable on return.  Until then there is none, even after a crash.
+        Create a durable WAL that is ready for saves.  Creation is atomic: a crash leaves no partial WAL.
 
         Args:
-            files: See above.
-            directory: Made if it is not there; its parent is.
-            metadata: To be returned by `IWAL.read_all`.
-            keeping: A `twistedetcd.wal.opening.LogOptions`: where to do what blocks, and how.
-            options: The values of the options that the user set, by name, with underscores for hyphens.
+            files: The member's file system.
+            directory: The WAL directory, created if missing.  Its parent exists.
+            metadata: Opaque bytes to store and return from `IWAL.read_all`.
+            keeping: A `twistedetcd.wal.opening.LogOptions`, which specifies where and how blocking I/O runs.
+            options: The parsed options that the user set, with hyphens in names replaced by underscores.
 
         Raises:
-            WALError: Something is in its place.
-            OSError: The disk refused.
+            WALError: Existing files are in the way of the new WAL.
+            OSError: Disk I/O failed.
         """
 
     def open(files: IFiles, directory: str, index: int, term: int, keeping: Any, **options: Any) -> IWAL:
         """
-        Lock a log, to go on after a snapshot; `IWAL.read_all` is called next.
+        Lock an existing WAL and open it at a snapshot.  The member calls `IWAL.read_all` next.
 
         Args:
-            files: See above.
-            directory: See above.
-            index: The snapshot's index; 0 for none.
-            term: Its term.
-            keeping: As for `create`.
-            options: As for `create`.
+            files: The member's file system.
+            directory: The WAL directory.
+            index: The snapshot's index; 0 if there is no snapshot.
+            term: The snapshot's term.
+            keeping: The I/O settings, as in `create`.
+            options: The plugin's options, as in `create`.
 
         Raises:
-            WALSnapshotError: The log begins after the snapshot; `IWAL.read_all` may say so instead.
-            WALError: It is in use, as for `check_free`, or cannot be read.
-            OSError: The disk refused.
+            WALSnapshotError: The WAL starts after the snapshot.  `IWAL.read_all` may raise this instead.
+            WALError: The WAL is locked (see `check_free`) or unreadable.
+            OSError: Disk I/O failed.
         """
 
 
 class ISnapshotter(Interface):
     """
-    Raft snapshots: where a restart begins, so that the log before it need not be kept.
+    Storage for raft snapshots.  A member restarts from a snapshot, so earlier WAL entries can be discarded.
 
-    A snapshot holds only the state that raft needs; the rest is in the backend, which must have applied the
-    snapshot's entry durably before.  Every call blocks, and only one is made at a time.
+    A snapshot contains only raft's own state.  All other data is in the backend, which must have durably
+    applied the snapshot's last entry first.  All methods block and are never called concurrently.
     """
 
     def save(snapshot: Snapshot) -> None:
         """
-        Keep a snapshot; durable on return.  One of the same term and index is replaced.
+        Save a snapshot durably, replacing any snapshot with the same term and index.
 
         Raises:
-            OSError: The disk refused.
+            OSError: Disk I/O failed.
         """
 
     def load() -> Iterator[Snapshot]:
         """
-        The snapshots that read back, the newest first, each durable by now; a damaged one is set aside when
-        the iterator reaches it.
+        Iterate over the readable snapshots, newest first, ensuring that each is durable.
 
-        The caller checks whether the log vouches for a snapshot.
+        A corrupt snapshot is moved aside when the iterator reaches it.  The caller must check that a snapshot
+        is recorded and committed in the WAL.
 
         Raises:
-            OSError: The disk refused.
+            OSError: Disk I/O failed.
         """
 
     def list() -> Sequence[tuple[int, int]]:
-        """Index and term of each, damaged or not, the newest first."""
+        """Return the index and term of every snapshot, including corrupt ones, newest first."""
 
     def purge(keep: int, index: int) -> int:
         """
-        Remove the oldest snapshots up to ``index``; a crash may bring them back.
+        Delete the oldest snapshots at or below ``index``.  A crash may undo the deletions.
 
         Args:
-            keep: How many of these stay; 0 for all.
-            index: The newest snapshot that the log vouches for; newer ones are neither counted nor removed.
+            keep: Number of those snapshots to retain; 0 retains all.
+            index: The newest snapshot committed in the WAL.  Newer ones are neither counted nor deleted.
 
         Returns:
-            How many were removed.
+            The number of snapshots deleted.
 
         Raises:
-            OSError: The disk refused.
+            OSError: Disk I/O failed.
         """
 
 
 class IApplier(Interface):
     """
-    A link of the apply chain: a committed request in, a result out.
+    One stage of the apply chain, which executes committed requests against the state machine.
 
-    Deterministic: the same requests in the same order give the same results and the same state on every
-    member.  No clock, no random number, nothing that may differ between members.
+    An applier must be deterministic: the same requests in the same order produce the same results and state
+    on every member.  It must not use clocks, randomness, or anything else that differs between members.
     """
 
     def apply(request: Any, context: Any) -> Any:
         """
-        Carry out one committed request.
+        Apply one committed request.
 
         Args:
-            request: A `twistedetcd.apply.request.Request`.  `twistedetcd.apply.txn.requests_in` finds all
-                that it asks for, in transactions too.
-            context: The entry, a `twistedetcd.raft.types.Entry`, with its index and term.
+            request: A `twistedetcd.apply.request.Request`.  `twistedetcd.apply.txn.requests_in` lists its
+                operations, including those nested in transactions.
+            context: The request's `twistedetcd.raft.types.Entry`, which has its index and term.
 
         Returns:
-            The response to send, encoded, if a client of this member waits.  Or, when there is so much to do
-            that it would hold up the reactor, `Work` that ends with the response; nothing else is applied
-            before it has ended, and until then all other readers see the state before the request.
+            The encoded response, which is sent if a client of this member is waiting.  For a request large
+            enough to block the reactor, return `Work` that produces the response.  Until it finishes, no
+            other entry is applied and other readers see the state from before the request.
 
         Raises:
-            EtcdError: The request is refused; nothing changed, and every member refuses it alike.  `Work`
-                raises it likewise.
-            Exception: Any other one stops the member, since the others may have carried the entry out.
+            EtcdError: The request is rejected, identically on every member and without changing any state.
+                The returned `Work` may also raise this.
+            Exception: Any other exception stops the member, since other members may have applied the entry.
         """
 
 
 class IApplierFactory(Interface):
     """
-    A plugin (also provide `twisted.plugin.IPlugin`) that makes links of the apply chain.
+    A plugin that adds an applier to the apply chain.  It must also provide `twisted.plugin.IPlugin`.
 
-    ``--applier NAME:OPTION=VALUE,OPTION=VALUE`` puts one before the store, behind the rights of users;
-    several are separated by spaces, the outermost first.
+    ``--applier NAME:OPTION=VALUE,OPTION=VALUE`` inserts the applier between the permission checks and the
+    store.  Separate several appliers with spaces, outermost first.
 
-    A link is made anew at each start, and whenever an alarm or authentication comes or goes.  So it must not
-    remember anything that a result depends on.
+    The applier is recreated at startup, when an alarm is raised or disarmed, and when authentication is
+    enabled or disabled.  It therefore must not keep state that affects its results.
     """
 
-    name = Attribute("What the user types after ``--applier``: a lower-case word.")
-    help = Attribute("One line that says what this link does.")
-    options = Attribute("As for `IBackendFactory`.")
+    name = Attribute("The lower-case name that selects this plugin in ``--applier``.")
+    help = Attribute("One-line description of the applier.")
+    options = Attribute("Maps each option name (lower case, hyphenated) to its `PluginOption`.")
     changes_results = Attribute(
-        "Whether some requests end otherwise because of the link.  Then it begins, and ends, with an entry "
-        "of the log, once all members were started with the same links.  If not, each member decides itself."
+        "Whether the applier can change a request's outcome.  If so, a raft entry enables or disables it "
+        "once all members are configured with the same appliers.  Otherwise it is a per-member setting."
     )
 
     def link(following: IApplier, **options: Any) -> IApplier:
         """
-        Make the link that goes before ``following``.
+        Create an applier that wraps ``following``.
 
         Args:
-            following: The next one; pass on to it what this one does not refuse.
-            options: As for `IBackendFactory.open`.
+            following: The next applier in the chain.  Pass it every request that is not rejected.
+            options: The parsed options that the user set, with hyphens in names replaced by underscores.
         """
 
 
 class ICallLink(Interface):
     """
-    A link of the chain around each call of a client, reads and streams included.
+    A server-side interceptor for client RPCs, including reads and streams.
 
-    A call goes through it at the member that the client has asked, and there alone.  So it may have a clock,
-    a file and limits of its own, and it sees what no entry shows; but what a member must not do is for an
-    `IApplier` to refuse.  `twistedetcd.api.audit` and `twistedetcd.api.limits` are examples.
+    It runs only on the member that received the RPC, so it may use clocks, files and local limits, and it
+    sees requests that never reach the raft log.  Rules that must hold on every member belong in an
+    `IApplier`.  See `twistedetcd.api.audit` and `twistedetcd.api.limits` for examples.
     """
 
     def around(path: str, served: Any) -> Any:
         """
-        Put the link around a method; called once for each, before the member serves.
+        Wrap an RPC method.  Called once per method, before the member starts serving.
 
         Args:
-            path: The method's, such as ``/etcdserverpb.KV/Put``.
-            served: A `twistedetcd.protocols.grpc.Method`: what comes after the link.
+            path: The gRPC method path, such as ``/etcdserverpb.KV/Put``.
+            served: The `twistedetcd.protocols.grpc.Method` to wrap.
 
         Returns:
-            One that is served instead; ``served`` itself if the method does not concern the link.
+            The method to serve instead, or ``served`` itself to leave it unintercepted.
         """
 
 
 class IChannel(Interface):
     """
-    The way to the members of one cluster: within the process, or over the network to any of them.
+    A client's RPC channel to one cluster, either in-process or over the network to any member.
 
-    It carries etcd's API message by message.  `twistedetcd.client.client.EtcdClient` makes of it what
-    applications call; for what that has no method for, such as users or members, they call a channel
-    themselves.
+    It carries the protobuf messages of etcd's API.  `twistedetcd.client.client.EtcdClient` builds the
+    high-level API on it.  Use the channel directly for RPCs that the client has no method for, such as user
+    and member management.
     """
 
     def call(path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
         """
-        Make a call with one answer.  Cancel it to give it up.
+        Make a unary RPC.  Cancelling the Deferred cancels the RPC.
 
         Args:
-            path: The method's, such as ``/etcdserverpb.KV/Range``.
-            request: Its request, a message of `twistedetcd.pb`.
-            seconds: The longest time that it may take; the channel's usual one if not given.
+            path: The gRPC method path, such as ``/etcdserverpb.KV/Range``.
+            request: The request message, from `twistedetcd.pb`.
+            seconds: The timeout; defaults to the channel's timeout.
 
         Returns:
-            The response.
+            The response message.
 
         Raises:
-            EtcdError: It was refused, or did not come about in time; of the class in `twistedetcd.errors`
-                that has the member's words.  With the code ``UNAVAILABLE`` or ``DEADLINE_EXCEEDED`` it is not
-                known whether a request that writes was carried out.
+            EtcdError: The RPC was rejected or timed out.  The class is the one in `twistedetcd.errors` that
+                matches the server's message.  If the code is ``UNAVAILABLE`` or ``DEADLINE_EXCEEDED``, a
+                write may or may not have been applied.
         """
 
     def open(path: str, received: Callable[[Any], None]) -> IOpenCall:
         """
-        Begin a call of any number of messages.  It is not made again when its connection is lost.
+        Start a streaming RPC.  It is not retried if the connection is lost.
 
         Args:
-            path: As for `call`.
-            received: Called with each response, until the call has ended.
+            path: The gRPC method path, such as ``/etcdserverpb.Watch/Watch``.
+            received: Called with each response until the RPC ends.
         """
 
     closed = Attribute("Whether `close` was called.")
 
     def close() -> Deferred[None]:
-        """End all calls with `StoppedError`, and let go of what they needed.  Fires when that is done."""
+        """Fail all RPCs in flight with `StoppedError`, and fire once their resources are released."""
 
 
 class IOpenCall(Interface):
-    """A call that lasts; see `IChannel.open`."""
+    """A streaming RPC started by `IChannel.open`."""
 
     ended = Attribute(
-        "A Deferred: fires when the call has ended, fails as `IChannel.call` does; cancel it to end it."
+        "A Deferred that fires when the RPC ends, or fails like `IChannel.call`.  Cancel it to end the RPC."
     )
 
     def send(request: Any, lasts: bool = False) -> None:
-        """Send a request; the last one unless ``lasts``.  Ignored once the call has ended."""
+        """Send a request, then half-close the stream unless ``lasts`` is true.  Ignored if the RPC ended."""
 
     def pause() -> None:
-        """Take no more responses than a bounded number that is on its way, until `resume`."""
+        """Stop receiving responses until `resume`.  A bounded number already in flight may still arrive."""
 
     def resume() -> None:
-        """End `pause`."""
+        """Resume receiving responses after `pause`."""
 
 
 class IEtcdClient(Interface):
     """
-    What an application calls: keys, watches, leases, locks and elections of one cluster.
+    The high-level client API for one cluster: keys, watches, leases, locks and elections.
 
-    Each method returns a Deferred, or something to iterate over.  What the members refuse is an `EtcdError`
-    of the class in `twistedetcd.errors` that has their words.  Keys and values are bytes.
+    Results are Deferreds or asynchronous iterables.  A rejected request fails with the `EtcdError` subclass
+    from `twistedetcd.errors` that matches the server's message.  Keys and values are bytes.
     """
 
-    channel = Attribute("The `IChannel` to the members, for users, members, maintenance and the rest.")
+    channel = Attribute("The underlying `IChannel`, for other RPCs such as auth, membership and maintenance.")
 
     def get(key: bytes, revision: int = 0, serializable: bool = False) -> Deferred[KeyValue | None]:
         """
         Read a key.
 
         Args:
-            key: The key.
-            revision: When; now if not given.
-            serializable: Whether what one member knows will do, which may be a little old.
+            key: The key to read.
+            revision: The revision to read at; defaults to the current one.
+            serializable: Read the member's local, possibly stale state instead of making a linearizable read.
 
         Returns:
-            Its record; ``None`` if there is no such key.
+            The key's ``KeyValue``, or ``None`` if the key does not exist.
         """
 
     def range(
@@ -685,32 +686,32 @@ class IEtcdClient(Interface):
         serializable: bool = False,
     ) -> Deferred[RangeResponse]:
         """
-        Read a range, in the order of the keys; ``*prefix(b"jobs/")`` stands for the first two arguments.
+        Read a range of keys in ascending order.  To read a prefix, call ``range(*prefix(b"jobs/"))``.
 
         Args:
-            key: The first key.
-            end: The first key that is not in it; ``b""`` for every key from ``key`` on; ``None`` for one key.
-            revision: As for `get`.
-            limit: The most keys to return; ``more`` of the response says whether there are others.
-            keys_only: Whether to leave the values out.
-            serializable: As for `get`.
+            key: The start of the range, inclusive.
+            end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
+            revision: The revision to read at; defaults to the current one.
+            limit: Maximum number of keys; 0 for no limit.  The response's ``more`` is set if keys remain.
+            keys_only: Omit the values.
+            serializable: Read the member's local, possibly stale state instead of making a linearizable read.
         """
 
     def put(key: bytes, value: bytes, lease: int = 0) -> Deferred[int]:
         """
-        Put a key.
+        Set the value of a key.
 
         Args:
-            key: The key.
-            value: What it holds from now on.
-            lease: The number of the lease that it lasts as long as.
+            key: The key to write.
+            value: The new value.
+            lease: The ID of a lease to attach the key to.  The key is deleted when the lease expires.
 
         Returns:
-            The revision that this made.
+            The revision of the write.
         """
 
     def delete(key: bytes, end: bytes | None = None) -> Deferred[int]:
-        """Delete a key, or a range as in `range`; returns how many there were."""
+        """Delete a key, or the range [``key``, ``end``), and return the number of keys deleted."""
 
     def txn(
         conditions: Sequence[Compare],
@@ -718,77 +719,78 @@ class IEtcdClient(Interface):
         otherwise: Sequence[RequestOp] = (),
     ) -> Deferred[TxnResponse]:
         """
-        Do some things if all conditions hold, else others: all in one revision; see `twistedetcd.client.txn`.
+        Atomically execute ``then`` if all ``conditions`` hold, or else ``otherwise``.
+
+        All writes share one revision.  Build conditions and operations with `twistedetcd.client.txn`.
 
         Returns:
-            Whether the conditions held, as ``succeeded``, and what each thing gave, as ``responses``.
+            The response: ``succeeded`` is true if the conditions held; ``responses`` has each result.
         """
 
     def atomically(function: Callable[[Transaction], Awaitable[T] | T]) -> Deferred[T]:
         """
-        Carry out a function whose reads and writes are one transaction.
+        Run a function as an optimistic transaction (software transactional memory).
 
-        It is called again, from the beginning, if what it has read was changed by somebody else meanwhile.
+        The function is rerun from the start if a key that it read is modified before the commit.
 
         Args:
-            function: Reads and writes by the `Transaction` that it gets.
+            function: Called with a `Transaction`, through which it reads and writes keys.
 
         Returns:
-            What it returned.
+            The function's return value.
         """
 
     def compact(revision: int) -> Deferred[None]:
-        """Forget what keys held before a revision."""
+        """Discard the history of all keys before a revision."""
 
     def watch(key: bytes, end: bytes | None = None, revision: int = 0, prev_kv: bool = False) -> Watch:
         """
-        Watch a key, or a range as in `range`.
+        Watch a key or a range of keys for changes.
 
         Args:
-            key: Likewise.
-            end: Likewise.
-            revision: The first one whose changes count; from now on if not given.
-            prev_kv: Whether each event has what was there before.
+            key: The key, or the inclusive start of the range.
+            end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
+            revision: The first revision to report; by default only future changes are reported.
+            prev_kv: Include the previous key-value pair in each event.
         """
 
     def mirror(key: bytes, end: bytes | None = None) -> Mirror:
-        """Follow a range: what is there now, and then each change, whatever happens to the members."""
+        """Return a `Mirror` of a range: its current contents, then every change, across member failures."""
 
     def lease(ttl_seconds: int) -> Deferred[Lease]:
         """Grant a lease, and keep it alive."""
 
     def lock(name: bytes, ttl_seconds: int = 60) -> Lock:
-        """A lock that one holder in the cluster has at a time; see `Lock`."""
+        """Return a distributed `Lock`, which at most one client in the cluster holds at a time."""
 
     def election(name: bytes, ttl_seconds: int = 60) -> Election:
-        """An election; see `Election`."""
+        """Return an `Election`, used to campaign for leadership under ``name`` or to observe the leader."""
 
     def prefixed(start: bytes) -> IEtcdClient:
-        """A client of the keys that begin so, which sees and gives them without that.  Close it by itself."""
+        """Return a client that transparently prefixes all keys with ``start``.  Close it separately."""
 
     def close() -> Deferred[None]:
-        """End everything that lasts, and close the channel; see `IChannel.close`."""
+        """Stop all watches, lease keepalives and other long-running operations, and close the channel."""
 
 
 class IReadView(Interface):
-    """Keys at a revision.  Revisions are positive integers; a fresh store is at 1."""
+    """Read access to the MVCC store.  Revisions are positive integers; a new store is at revision 1."""
 
-    revision = Attribute("The revision that it reads unless asked for another one.")
-    compact_revision = Attribute("Reads below this revision fail; -1 when never compacted.")
+    revision = Attribute("The revision that reads use by default.")
+    compact_revision = Attribute("Reads below this revision fail; -1 if the store was never compacted.")
 
     def range(key: bytes, end: bytes | None, revision: int = 0, limit: int = 0) -> tuple[list[bytes], int]:
         """
-        The records of the live keys in a range at a revision, in ascending key order, all at once.
+        Return the keys that exist in a range at a revision, in ascending order, in a single step.
 
         Args:
-            key: The first key.
-            end: ``None`` for the one key; ``b""`` for every key from ``key`` on; else the first key
-                that is not in the range.
-            revision: 0, or below, for the current one.
-            limit: The most records to return; 0 for all.  The count is not limited by it.
+            key: The start of the range, inclusive.
+            end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
+            revision: The revision to read at; 0 or negative for the current one.
+            limit: Maximum number of records; 0 for no limit.  It does not affect the count.
 
         Returns:
-            Encoded ``mvccpb.KeyValue`` records, and how many keys the range has at that revision.
+            Encoded ``mvccpb.KeyValue`` records, and the total number of keys in the range at that revision.
 
         Raises:
             CompactedError: ``revision`` is below the compact revision.
@@ -796,112 +798,107 @@ class IReadView(Interface):
         """
 
     def count(key: bytes, end: bytes | None, revision: int = 0) -> int:
-        """How many keys `range` would find; raises as it does."""
+        """Return the number of keys in a range at a revision.  Raises the same errors as `range`."""
 
 
 class ITransaction(IReadView):
-    """A read view that lasts over many reactor turns.  It must be ended."""
+    """An MVCC read transaction that may span many reactor iterations.  The caller must call `end`."""
 
     def scan(
         key: bytes, end: bytes | None, revision: int = 0, limit: int | None = None
     ) -> Iterator[tuple[list[bytes], int, int]]:
         """
-        As `IReadView.range`, a slice at each ``next()``.
+        Read a range like `IReadView.range`, but incrementally, one chunk per ``next()``.
 
-        Each item is: records; how many keys they stand for; how many keys were looked at to find them.
+        Each chunk is a tuple: encoded records, the number of keys matched, and the number of keys examined.
 
         Args:
-            key: As for `range`.
-            end: As for `range`.
-            revision: As for `range`.
-            limit: The most records; ``None`` for all, 0 to have the keys counted.
+            key: The start of the range, inclusive.
+            end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
+            revision: The revision to read at; 0 or negative for the current one.
+            limit: Maximum number of records; ``None`` for no limit, or 0 to only count the keys.
 
         Raises:
-            CompactedError: As for `range`, and at once.
-            FutureRevisionError: Likewise.
+            CompactedError: ``revision`` is below the compact revision.  Raised before iteration starts.
+            FutureRevisionError: ``revision`` is above the current one.  Raised before iteration starts.
         """
 
     def by_creation(
         key: bytes, end: bytes, last: bool, created_max: int
     ) -> tuple[bytes | None, int, int] | None:
         """
-        Find the key of a range that was created first or last, as those do that wait in a queue.
+        Find the key with the lowest or highest create revision in a range, as lock and election waiters do.
 
         Args:
-            key: As for `range`.
-            end: As for `range`, but a range.
-            last: Whether to find the last one; of several with one revision it is the first by its name.
-            created_max: The highest create revision that counts; 0 for any.
+            key: The start of the range, inclusive.
+            end: The end of the range, exclusive; ``b""`` for no upper bound.
+            last: Find the highest create revision instead of the lowest.  The smallest key wins a tie.
+            created_max: Ignore keys created after this revision; 0 for no limit.
 
         Returns:
-            Its record, if there is one; how many keys count, and how many there are.  ``None`` if that takes
-            long, so that `scan` has to find it.
+            The key's record, if any; the number of keys that pass ``created_max``; and the number of keys in
+            the range.  ``None`` if the search would take too long, in which case the caller must use `scan`.
         """
 
     def end() -> int:
-        """Release the view, and publish the changes made through it; returns the store's revision then."""
+        """End the transaction, publish its changes, and return the store's resulting revision."""
 
 
 class IWriteView(ITransaction):
     """
-    One write transaction: all its changes share one main revision, in order of the calls.
+    An MVCC write transaction.  Its changes share one main revision and are ordered as they were made.
 
-    It must be ended, also when it changed nothing; a transaction without changes uses no revision.  It may
-    last over many reactor turns: until it is ended, all other readers see the state before it.
+    The caller must end it even if it made no changes, in which case the revision does not advance.  It may
+    span many reactor iterations; other readers see the previous state until it ends.
     """
 
     begin = Attribute("The store's revision when the transaction began.")
-    changes = Attribute("How many changes were made so far.")
-    revision = Attribute("What a read through it sees as current: ``begin``, one more after a change.")
+    changes = Attribute("The number of changes made so far.")
+    revision = Attribute("The revision that its reads see: ``begin``, or ``begin + 1`` after any change.")
 
     def keys(key: bytes, end: bytes | None, limit: int) -> list[bytes]:
-        """The first ``limit`` keys that are in a range now, ascending, with the changes made so far."""
+        """Return the first ``limit`` keys of a range in ascending order, reflecting uncommitted changes."""
 
     def put(key: bytes, value: bytes, lease: int) -> int:
-        """Write a key; returns the transaction's revision, ``begin + 1``."""
+        """Write a key and return the transaction's revision, ``begin + 1``."""
 
     def delete(key: bytes) -> bool:
-        """Delete one key; false when it is not there."""
+        """Delete a key and return whether it existed."""
 
 
 class IKV(IReadView):
-    """The multi-version store: read views, one write transaction at a time, compaction, hashes."""
+    """The MVCC key-value store: read transactions, a single writer, compaction and hashing."""
 
     def read() -> ITransaction:
-        """A view of the current revision; compactions accepted from now on wait for its end."""
+        """Begin a read transaction at the current revision.  Later compactions wait for it to end."""
 
     def write() -> IWriteView:
-        """Begin the one write transaction; end it before the next begins."""
+        """Begin a write transaction.  The previous write transaction must have ended."""
 
     def get(key: bytes) -> bytes | None:
-        """Return the current record of a key, as `range` does in a list; ``None`` if it does not exist."""
+        """Return a key's current ``mvccpb.KeyValue``, encoded, or ``None`` if the key does not exist."""
 
     def number(key: bytes, field: str) -> int:
         """
-        One of the numbers in a key's current record, without reading the record.
+        Return a key's current version, create revision or mod revision without reading its record.
 
         Args:
-            key: The key.
-            field: Its name in ``mvccpb.KeyValue``: ``version``, ``create_revision`` or ``mod_revision``.
+            key: The key to look up.
+            field: The ``mvccpb.KeyValue`` field: ``version``, ``create_revision`` or ``mod_revision``.
 
         Returns:
-            The number; 0 if the key does not exist.
+            The field's value, or 0 if the key does not exist.
         """
 
     def put(key: bytes, value: bytes, lease: int = 0) -> int:
-        """
-        A write transaction of one put, the most common kind.
-
-        Returns:
-            The store's revision after it.
-        """
+        """Write one key in a transaction of its own, and return the store's new revision."""
 
     def compact(revision: int) -> Work[None]:
         """
-        Remove the records that only reads below ``revision`` could see.
+        Delete the records that are visible only to reads below ``revision``.
 
-        Such reads fail from the call on; the returned work removes the records, and resumes at the next
-        start when it was not finished.  It waits for the read views and the hashes that began before.
+        Such reads fail as soon as this is called.  The returned `Work` waits for earlier read transactions
+        and hashes, then deletes the records.  An unfinished compaction resumes after a restart.
 
         Raises:
             CompactedError: ``revision`` is at or below the compact revision.
@@ -910,7 +907,7 @@ class IKV(IReadView):
 
     def hash(revision: int) -> Work[Any]:
         """
-        Hash the stored revisions up to ``revision`` (0: the current one), as they are at this call.
+        Hash the key history up to ``revision`` (0 for the current one), as of the time of this call.
 
         The result is a `twistedetcd.mvcc.hash.KeyValueHash`.
 
@@ -922,107 +919,107 @@ class IKV(IReadView):
 
 class ILessor(Interface):
     """
-    The leases of the cluster.  Ids are signed 64-bit numbers and not 0; TTLs are whole seconds.
+    The lease manager.  Lease IDs are non-zero signed 64-bit integers; TTLs are whole seconds.
 
-    Every member has the same leases with the same keys, since all apply the same entries.  Only the
-    *primary*, the leader's lessor, knows when a lease ends: it counts the time from `promote` to `demote`, on
-    a clock that its caller reads.  Times are in seconds, not negative, and never decrease between calls.
+    Leases and their attached keys are replicated to every member.  Only the *primary*, the leader's lessor,
+    tracks expiry, between `promote` and `demote`.  The caller passes in the current time, in seconds, which
+    must be non-negative and never decrease.
     """
 
-    lease_of = Attribute("The keys that have a lease, and its id; empty while no key has one.")
-    primary = Attribute("Whether it counts.")
-    granted = Attribute("Ids of the leases whose time the primary does not count yet; see `count_granted`.")
+    lease_of = Attribute("Maps each key that is attached to a lease to the lease's ID.")
+    primary = Attribute("Whether this lessor is tracking lease expiry.")
+    granted = Attribute("IDs of new leases whose countdown the primary has not started; see `count_granted`.")
 
     def restore() -> None:
         """
-        Read the backend's leases.  The reader of the keys calls `attach` for each that has a lease.
+        Load the leases from the backend.  The code that loads the keys must `attach` each leased key.
 
         Raises:
-            BackendError: A lease does not read back; the backend is damaged.
+            BackendError: A stored lease is corrupt.
         """
 
     def __contains__(lease_id: int) -> bool:
-        """Whether there is such a lease."""
+        """Return whether a lease exists."""
 
     def __len__() -> int:
-        """How many there are."""
+        """Return the number of leases."""
 
     def grant(lease_id: int, ttl_seconds: int) -> int:
         """
-        Make a lease; returns its TTL, which is raised to the shortest that is allowed.
+        Create a lease and return its TTL, which is raised to the minimum TTL if necessary.
 
         Raises:
-            LeaseNotFoundError: The id is 0.
-            LeaseTTLTooLargeError: The TTL is above the longest.
-            LeaseExistError: The id is taken.
+            LeaseNotFoundError: The ID is 0.
+            LeaseTTLTooLargeError: The TTL exceeds the maximum.
+            LeaseExistError: The ID is already in use.
         """
 
     def revoke(lease_id: int) -> None:
         """
-        Forget a lease that has no keys any more.
+        Remove a lease whose keys have already been deleted.
 
         Raises:
             LeaseNotFoundError: There is no such lease.
         """
 
     def checkpoint(lease_id: int, remaining_ttl_seconds: int) -> None:
-        """Record the remaining TTL of a lease, 0 for all of it; the next primary counts from there."""
+        """Record a lease's remaining TTL (0 for the full TTL), from which the next primary counts down."""
 
     def attach(key: bytes, lease_id: int) -> bool:
         """
-        Attach a key that was put to its new lease, 0 for none; it leaves the lease that it had.
+        Attach a key to a lease (0 for none) after a put, detaching it from its previous lease.
 
         Returns:
-            False if there is no such lease; then the key has none.
+            False if the lease does not exist, in which case the key is left without a lease.
         """
 
     def detach(key: bytes) -> None:
-        """Take a key that was deleted, or put without a lease, from the lease that it had."""
+        """Detach a key from its lease after the key was deleted or overwritten without a lease."""
 
     def keys(lease_id: int, limit: int, after: bytes | None = None) -> list[bytes]:
         """
-        The first ``limit`` keys of a lease, ascending; those after a key, if one is given.
+        Return up to ``limit`` keys of a lease in ascending order, starting after the key ``after`` if given.
 
         Raises:
             LeaseNotFoundError: There is no such lease.
         """
 
     def has_key(lease_id: int, start: bytes, end: bytes | None) -> bool:
-        """Whether a lease has a key in [``start``, ``end``), or one from ``start`` on; not if it is gone."""
+        """Return whether a lease exists and has a key in [``start``, ``end``); ``None`` is no upper bound."""
 
     def promote(now: float, extend_seconds: float) -> Work[None]:
         """
-        Begin to count the leases' time: this member leads, and has applied all that was acknowledged before.
+        Start tracking expiry, once this member is leader and has applied all previously acknowledged entries.
 
-        Each lease ends after what remained of it at its last checkpoint, else after its TTL, and always
-        ``extend_seconds`` later, since it could not be renewed while there was no leader.  Of a thousand
-        leases or more, only a limited number end in one second.
+        Each lease expires after its checkpointed remaining TTL, or its full TTL if it has no checkpoint, plus
+        ``extend_seconds``, because clients could not renew it without a leader.  With 1,000 or more leases,
+        expiry times are spread out to limit the number that expire per second.
 
         Returns:
-            Work to be done soon; leases that it has not reached yet can be read and renewed meanwhile.
+            Work that the caller should run promptly.  Leases can be read and renewed before it finishes.
         """
 
     def demote() -> None:
-        """Stop counting: no lease ends until the next `promote`."""
+        """Stop tracking expiry.  No lease expires until the next `promote`."""
 
     def count_granted(now: float) -> None:
-        """Begin to count the time of leases granted since the last call; call it when they are applied."""
+        """Start the countdown of newly granted leases.  Call this after applying the grants."""
 
     def renew(lease_id: int, now: float) -> int | None:
         """
-        Renew a lease: it lasts for its TTL from ``now`` on.
+        Renew a lease so that it expires one TTL after ``now``.
 
         Returns:
-            The TTL; 0 if there is no such lease.  ``None`` if it cannot be renewed now: it has `ended` and is
-            revoked soon, or it has a checkpoint, which must be set to 0 first.
+            The TTL, or 0 if the lease does not exist.  ``None`` if it cannot be renewed now: either it has
+            expired and is awaiting revocation, or it has a checkpoint that must first be reset to 0.
         """
 
     def ended(lease_id: int, now: float) -> bool:
-        """Whether a lease has ended, revoked or not."""
+        """Return whether a lease has expired, regardless of whether it has been revoked yet."""
 
     def time_to_live(lease_id: int, now: float) -> tuple[float, int]:
         """
-        The seconds that remain of a lease, negative if it ended, and its TTL.
+        Return a lease's remaining time in seconds (negative if expired) and its granted TTL.
 
         Raises:
             LeaseNotFoundError: There is no such lease.
@@ -1030,68 +1027,64 @@ class ILessor(Interface):
 
     def due(now: float, limit: int, again_seconds: float) -> tuple[list[int], bool]:
         """
-        Return the leases that ended, at most ``limit``.
+        Return up to ``limit`` expired leases.
 
-        Each is returned again after ``again_seconds``, in case it was not revoked.
+        A lease that has not been revoked after ``again_seconds`` is returned again.
 
         Returns:
-            Their ids, the first to end first; and whether these are all.  If not, call it again at once.
+            The lease IDs in order of expiry, and whether the list is complete.  If not, call again at once.
         """
 
     def checkpoints(now: float, limit: int) -> list[tuple[int, int]]:
-        """The leases that need a `checkpoint`, and the remaining TTL of each; at most ``limit``."""
+        """Return the ID and remaining TTL of up to ``limit`` leases that are due for a `checkpoint`."""
 
     def by_expiry() -> Work[list[int]]:
-        """The ids of all leases; on a primary, the first to end first."""
+        """Return the IDs of all leases.  On the primary they are sorted by expiry, earliest first."""
 
 
 class IWatch(Interface):
-    """A watch on a range of keys, as `IWatchable.watch` returns it."""
+    """A server-side watch on a range of keys, created by `IWatchable.watch`."""
 
-    name = Attribute("What the receiver gave to know it by.")
-    key = Attribute("The first key.")
-    end = Attribute("As for `IReadView.range`.")
-    next = Attribute(
-        "Changes below this revision were delivered, or are not wanted; exact while it is not synced."
-    )
-    synced = Attribute(
-        "Whether all changes up to `IWatchable.revision` were delivered, and it waits for none."
-    )
+    name = Attribute("The identifier that the receiver assigned to the watch.")
+    key = Attribute("The start of the watched range, inclusive.")
+    end = Attribute("The end of the watched range, as in `IReadView.range`.")
+    next = Attribute("Events below this revision were delivered or are not wanted.  Exact while unsynced.")
+    synced = Attribute("Whether the watch has caught up to `IWatchable.revision` and has no events pending.")
 
 
 class IWatchReceiver(Interface):
     """
-    Receives the changes for its watches.
+    The consumer of events for one or more watches.
 
-    It is called between turns, never from within a call to `IWatchable`, which it may call itself.  For each
-    watch: revisions ascend, none is left out, and all wanted changes of a revision come in one call.
+    It is called between reactor iterations, never reentrantly from `IWatchable`, so it may call `IWatchable`.
+    Each watch gets revisions in ascending order without gaps, and all events of a revision in one call.
     """
 
-    ready = Attribute("Whether there is room for more changes.")
+    ready = Attribute("Whether the receiver can accept more events.")
 
     def changed(watches: Sequence[Any], batch: Any) -> Sequence[Any]:
         """
-        Take changes of keys in the watched range.
+        Handle a batch of events for keys in the watched range.
 
         Args:
-            watches: The receiver's watches that wait for these changes; they have the same range and options.
+            watches: The receiver's watches that the events are for.  All have the same range and options.
             batch: A `twistedetcd.mvcc.events.Batch`: encoded events of whole revisions, in order.
 
         Returns:
-            Those of ``watches`` that there was no room for.  They miss this batch and all that follow;
-            after `IWatchable.resume` they get all of these changes from the history.
+            The watches that could not accept the batch because of backpressure.  They get no further events
+            until `IWatchable.resume`, then catch up from the store's history, starting with this batch.
         """
 
     def compacted(watch: Any, compact_revision: int) -> None:
-        """The next revision that the watch needs was compacted.  The watch has ended; nothing more comes."""
+        """Handle a watch that was cancelled because its next revision was compacted.  No events follow."""
 
 
 class IWatchable(Interface):
     """
-    Delivers the store's changes to watches.
+    The dispatcher that delivers the store's events to watches.
 
-    No changes are kept for a watch that lags behind, whether it begins in the past or its receiver has no
-    room: it catches up from the history, while the other watches go on.
+    Events are not buffered for an unsynced watch, one that starts at a past revision or has a slow receiver.
+    Such a watch catches up from the store's history without delaying the others.
     """
 
     revision = Attribute("Changes up to this revision were delivered to every synced watch.")
@@ -1105,265 +1098,264 @@ class IWatchable(Interface):
         options: Any = None,
     ) -> Any:
         """
-        Watch a range.
+        Create a watch on a range of keys.
 
         Args:
-            key: As for `IReadView.range`.
-            end: Likewise.
-            receiver: An `IWatchReceiver`; it may have any number of watches.
-            start: The first revision whose changes are wanted: past, present or future; 0 for the one after
-                the store's current one.
-            name: What the receiver knows the watch by.
-            options: A `twistedetcd.mvcc.events.Options`; ``None`` for all changes, without previous records.
+            key: The start of the range, inclusive.
+            end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
+            receiver: The `IWatchReceiver` for the events.  It may have any number of watches.
+            start: The first revision to deliver (past, current or future); 0 for the store's next revision.
+            name: An identifier for the receiver's own use.
+            options: A `twistedetcd.mvcc.events.Options`; ``None`` for all events, without previous values.
 
         Returns:
-            An `IWatch`.  If ``start`` was compacted already, `IWatchReceiver.compacted` is called soon.
+            An `IWatch`.  If ``start`` is already compacted, `IWatchReceiver.compacted` is called shortly.
         """
 
     def cancel(watch: Any) -> None:
-        """End a watch at once; no error when it has ended already."""
+        """Cancel a watch immediately.  Does nothing if the watch has already ended."""
 
     def resume(receiver: Any) -> None:
-        """Deliver again to a receiver that had no room, and has room now."""
+        """Resume delivery to a receiver that can accept events again after backpressure."""
 
     def publish() -> None:
-        """Deliver what was committed; called when a turn's entries are applied."""
+        """Deliver newly committed events.  Called after each batch of raft entries is applied."""
 
     def work() -> Work[None]:
-        """Deliver the changes that are left, in slices; ends when nothing can be delivered now."""
+        """Deliver the backlog of events incrementally, until no more can be delivered for now."""
 
 
 class IImage(Interface):
-    """A whole store as bytes, to be sent to another member or to a client."""
+    """A serialized database snapshot, to be streamed to a peer or a client."""
 
-    size_bytes = Attribute("How long it is.")
+    size_bytes = Attribute("The total size of the snapshot.")
 
     def chunks() -> Iterator[bytes]:
-        """All its bytes, in pieces of bounded size; to make one takes no longer than a slice of `Work`."""
+        """Iterate over the snapshot in chunks of bounded size, each produced within one step of `Work`."""
 
     def close() -> None:
-        """Release the image, sent or not; called once."""
+        """Release the snapshot's resources.  Called once, whether or not the snapshot was sent."""
 
 
 class IImageSink(Interface):
-    """Takes in a store that another member sends.  Ends with `finish` or `abort`, or when a call raises."""
+    """The destination of a database snapshot from a peer.  `finish`, `abort` or any exception closes it."""
 
     def write(chunk: bytes) -> None:
         """
-        Take the next bytes.
+        Write the next chunk of the snapshot.
 
         Raises:
-            MemberError: The store cannot be used; the sink has ended.
-            OSError: The disk refused; the sink has ended.
+            MemberError: The snapshot is unusable; the sink is closed.
+            OSError: Disk I/O failed; the sink is closed.
         """
 
     def finish() -> Deferred[None]:
         """
-        Complete the store: all its bytes have arrived.
+        Complete the transfer after the last chunk of the snapshot was written.
 
         Returns:
-            Fires once the store is durable, and raft was told of the snapshot.
+            A Deferred that fires once the snapshot is durable and raft has been notified of it.
 
         Raises:
-            MemberError: The store cannot be used.
-            OSError: The disk refused.
+            MemberError: The snapshot is unusable.
+            OSError: Disk I/O failed.
         """
 
     def abort() -> None:
-        """Give the store up: the rest will not arrive."""
+        """Discard the partially received snapshot after an interrupted transfer."""
 
 
 class IRaftReceiver(Interface):
-    """A member, as its peer transport calls it: never from within a call to the transport."""
+    """The member's callbacks for its peer transport, never invoked from within a call to the transport."""
 
     member_id = Attribute("The ID of this member.")
-    cluster_id = Attribute("Of which cluster: members of another one are not to be talked to.")
+    cluster_id = Attribute("The ID of this cluster.  The transport must reject peers from other clusters.")
 
     def admit(sender: int) -> None:
         """
-        Check that a peer may talk to this member; called before anything that the peer sends is handed over.
+        Check that a peer may communicate with this member.  Call this before delivering anything from it.
 
         Raises:
-            MemberRemovedError: The peer is no member any more; the transport tells it so.
+            MemberRemovedError: The peer was removed from the cluster.  The transport must notify it.
         """
 
     def receive(message: Message) -> None:
         """
-        Take a raft message from a peer.  One that should not have come is dropped, and logged.
+        Process a raft message from a peer.  An invalid or unexpected message is logged and dropped.
 
         Raises:
-            MemberRemovedError: The sender is no member any more; the transport tells it so.
+            MemberRemovedError: The sender was removed from the cluster.  The transport must notify it.
         """
 
     def received() -> None:
-        """Called after each group of messages that arrived together, once `receive` has had all of them."""
+        """Signal the end of a batch of messages that arrived together, after passing each to `receive`."""
 
     def receive_snapshot(message: Message) -> IImageSink:
         """
-        Begin to take a snapshot: its message, which raft gets only after the image, then the image itself.
+        Return a sink for an incoming database snapshot.  Raft gets ``message`` once the transfer completes.
 
         Raises:
-            EtcdError: The snapshot is refused.
-            OSError: The disk refused.
+            EtcdError: The snapshot is rejected.
+            OSError: Disk I/O failed.
         """
 
     def unreachable(member: int) -> None:
-        """Messages to a peer were lost."""
+        """Report that messages to a peer were lost."""
 
     def snapshot_sent(member: int, delivered: bool) -> None:
-        """A peer has taken a snapshot, or has not; called once for each `send_snapshot`."""
+        """Report whether a snapshot was delivered to a peer.  Called once for each `send_snapshot`."""
 
     def removed() -> None:
-        """A peer says that this member was removed from the cluster."""
+        """Handle a peer's notification that this member was removed from the cluster."""
 
     def answer(sender: int, kind: str, body: bytes) -> Deferred[bytes]:
         """
-        Answer a peer that called `IPeerTransport.ask`.
+        Handle an RPC that a peer made with `IPeerTransport.ask`, and return the response body.
 
         Raises:
-            EtcdError: The question is refused; the peer's `IPeerTransport.ask` fails with this error.
+            EtcdError: The RPC is rejected.  The peer's `IPeerTransport.ask` fails with this error.
         """
 
 
 class IPeerTransport(Interface):
     """
-    Carries messages between this member and the others, its peers.
+    The transport for raft messages, snapshots and RPCs between this member and its peers.
 
-    Sending never holds up the caller and never raises: failures are reported to the `IRaftReceiver`.  What
-    waits for a peer is bounded; beyond that it is dropped and the peer reported unreachable.
+    Sending never blocks or raises; failures are reported to the `IRaftReceiver`.  Each peer's send queue is
+    bounded.  When it overflows, messages are dropped and the peer is reported unreachable.
     """
 
     def start(receiver: IRaftReceiver) -> None:
-        """Begin to listen and to dial."""
+        """Start listening for peers and connecting to them."""
 
     def stop() -> Deferred[None]:
         """
-        End all connections.
+        Close all connections, failing peer RPCs in flight and closing snapshots that are being sent.
 
         Returns:
-            Fires once no connection is left.  Questions under way fail, images are closed.
+            A Deferred that fires once every connection is closed.
         """
 
     def add_peer(member: int, urls: Sequence[str]) -> None:
-        """Talk to a member from now on, or to one already added at these URLs instead."""
+        """Add a peer, or update the URLs of an existing peer."""
 
     def remove_peer(member: int) -> None:
-        """Stop talking to a member; what waits for it is dropped."""
+        """Disconnect from a peer and drop the messages queued for it."""
 
     def send(messages: Sequence[Message]) -> None:
         """
-        Send raft messages, none of which is a snapshot.
+        Send raft messages other than snapshots.
 
-        Each arrives at most once.  Those to one peer arrive in order while the connection lasts; heartbeats
-        and votes never wait behind appends.
+        Delivery is at most once.  Messages to one peer arrive in order within a connection, but heartbeats
+        and votes are never queued behind appends.
 
-        A message to a member that was never added is sent if that member talks to this one: a member that
-        joins a cluster knows the others only from their messages.  Otherwise it is dropped.
+        A message to a peer that was never added is dropped unless that peer has contacted this member.  The
+        exception exists because a joining member knows its peers only from their messages.
         """
 
     def send_snapshot(message: Message, image: IImage) -> None:
-        """Send a snapshot's message and image, beside all else; `IRaftReceiver.snapshot_sent` is told."""
+        """Send a snapshot without blocking other traffic, then call `IRaftReceiver.snapshot_sent`."""
 
     def ask(member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
         """
-        Ask a peer a question that is not a raft message.
+        Make an RPC to a peer, outside the raft protocol, and return the response body.
 
         Args:
-            member: The peer's id.
-            kind: A word that says what is asked.
-            body: The question.
-            timeout_seconds: How long to wait.
+            member: The peer's member ID.
+            kind: The name of the RPC, a single word.
+            body: The encoded request.
+            timeout_seconds: Time to wait for the response.
 
         Raises:
-            EtcdError: The peer's refusal; `TimeoutError` if there was no answer in time, whatever the cause.
+            EtcdError: The peer's error, or `TimeoutError` if no response arrived in time, for any reason.
         """
 
     def active_since(member: int) -> float | None:
         """
-        Since when, by the reactor's `seconds`, a peer has been connected without a break, or ``None``.
+        Return the reactor time since which a peer has been continuously connected, or ``None`` if inactive.
 
-        A closed connection counts at once, since it decides which members may be removed.  A peer that
-        falls silent may count as connected for some seconds more.
+        A closed connection must be reflected immediately, because the safety check for member removal relies
+        on this value.  An unresponsive peer may be reported as connected for a few more seconds.
         """
 
 
 class PeerStatistics(NamedTuple):
-    """The traffic between this member and a peer since this member's start."""
+    """Traffic statistics for one peer, accumulated since this member started."""
 
     active: bool
-    """Whether all connections to the peer are there."""
+    """Whether all connections to the peer are established."""
     sent_bytes: int
     received_bytes: int
     sent_failures: int
-    """How often something for the peer was dropped."""
+    """Number of times that outgoing data for the peer was dropped."""
     round_trips: Sequence[tuple[float, int]]
-    """Pairs of a bound in seconds and how many round trips took at most that; the last bound is infinite."""
+    """Cumulative histogram of round-trip times: (upper bound in seconds, count) pairs, ending at infinity."""
     round_trip_seconds: float
-    """The sum of all round trips."""
+    """The sum of all round-trip times."""
     disconnections: int = 0
-    """How often it was active, and then not any more."""
+    """Number of times that the peer went from active to inactive."""
     received_failures: int = 0
-    """How often what it sent broke off, or could not be read."""
+    """Number of times that data from the peer was truncated or could not be decoded."""
 
 
 class IPeerObservatory(Interface):
-    """A peer transport that counts what it carries."""
+    """A peer transport that exposes traffic metrics."""
 
     def statistics() -> Mapping[int, PeerStatistics]:
-        """The statistics of the current peers, by member id."""
+        """Return the statistics of the current peers, keyed by member ID."""
 
 
 class ILogObservatory(Interface):
-    """A write-ahead log that measures what it does, since it was opened."""
+    """A WAL that exposes metrics, accumulated since it was opened."""
 
-    write_seconds = Attribute("A `twistedetcd.statistics.Histogram` of how long its writes took.")
-    sync_seconds = Attribute("One of how long it waited for the disk after them.")
-    written_bytes = Attribute("How much it wrote.")
+    write_seconds = Attribute("A `twistedetcd.statistics.Histogram` of write latency.")
+    sync_seconds = Attribute("A `twistedetcd.statistics.Histogram` of fsync latency.")
+    written_bytes = Attribute("Total number of bytes written.")
 
 
 class IStoreObservatory(Interface):
-    """A multi-version store that counts what is done with it, since its start."""
+    """An MVCC store that exposes operation counters, accumulated since startup."""
 
-    ranges = Attribute("How many ranges were read.")
-    puts = Attribute("How many keys were put.")
-    deletes = Attribute("How many keys were deleted.")
-    transactions = Attribute("How many transactions made several changes.")
-    compacted = Attribute("How many records compactions removed.")
-    reading = Attribute("How many views and hashes are open now.")
+    ranges = Attribute("Number of range reads.")
+    puts = Attribute("Number of keys written.")
+    deletes = Attribute("Number of keys deleted.")
+    transactions = Attribute("Number of transactions that made more than one change.")
+    compacted = Attribute("Number of records removed by compaction.")
+    reading = Attribute("Number of read transactions and hash computations currently open.")
 
 
 class ILeaseObservatory(Interface):
-    """A lessor that counts since its start."""
+    """A lessor that exposes lease metrics, accumulated since startup."""
 
     ttls = Attribute("A `twistedetcd.statistics.Histogram` of the TTLs that were granted.")
-    renewed = Attribute("How many leases were renewed here.")
+    renewed = Attribute("Number of lease renewals processed by this member.")
 
 
 class IHTTPCarrier(Interface):
-    """A peer transport whose URLs serve HTTP/1.1 as well, as etcd's peer URLs do."""
+    """A peer transport that also serves HTTP/1.1 on its peer URLs, as etcd does."""
 
-    http = Attribute("Builds the protocols for them; set before `IPeerTransport.start`, if at all.")
+    http = Attribute("Optional protocol factory for HTTP/1.1 connections; set before `IPeerTransport.start`.")
 
 
 class IPeerTransportFactory(Interface):
     """
-    A plugin (also provide `twisted.plugin.IPlugin`) that makes peer transports: ``--peer-transport NAME``.
+    A plugin that creates peer transports.  It must also provide `twisted.plugin.IPlugin`.
     """
 
-    name = Attribute("What the user types after ``--peer-transport``: a lower-case word.")
-    help = Attribute("One line that says what it is good for.")
-    options = Attribute("As for `IBackendFactory`.")
+    name = Attribute("The lower-case name that selects this plugin in ``--peer-transport``.")
+    help = Attribute("One-line description of the transport.")
+    options = Attribute("Maps each option name (lower case, hyphenated) to its `PluginOption`.")
 
     def open(config: Any, reactor: Any, **options: Any) -> IPeerTransport:
         """
-        Make the transport of one member; nothing is opened before `IPeerTransport.start`.
+        Create a member's transport.  It must not listen or connect before `IPeerTransport.start`.
 
         Args:
             config: The member's `twistedetcd.config.Config`.
             reactor: The reactor to run on.  Its timers use a monotonic clock; the global reactor's may not.
-            options: As for `IBackendFactory.open`.
+            options: The parsed options that the user set, with hyphens in names replaced by underscores.
         """
 
 
 RunInThread: TypeAlias = "Callable[[Callable[[], Any]], Deferred[Any]]"
-"""Runs a callable where it may block, and fires with what it returned: a thread, or at once in a test."""
+"""Runs a blocking callable in a thread (synchronously in tests) and returns a Deferred of its result."""
