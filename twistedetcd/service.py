@@ -11,11 +11,10 @@ import os
 import random
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from socket import socket
-from threading import Thread, get_native_id
+from threading import Thread
 from types import MappingProxyType
 from typing import IO, Any
 
@@ -67,7 +66,8 @@ from twistedetcd.telling import tell
 IN_USE_POLL_SECONDS = 0.1  # how often to look whether another process still has the data
 MEGABYTE = 1 << 20
 LONE_POLLS = 64  # turns of the reactor that find nothing to do, some 15 µs each
-HASHERS = max(1, (os.cpu_count() or 1) - 1)  # threads for passwords, that leave a core to all other clients
+_CPUS = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+HASHERS = max(1, _CPUS - 1)  # bcrypt threads; one CPU is left to the reactor
 
 
 class EtcdService(MultiService):
@@ -309,7 +309,7 @@ class EtcdService(MultiService):
             transport=transport,
             joined=entrance,
             failed=self._fatal,
-            run_in_hasher=_politely(self._thread_pool("hasher", HASHERS)),
+            run_in_hasher=self._thread_pool("hasher", HASHERS),
             audit=self._audit_log(),
             call_links=[*(partial(_same, one) for one in (*self._trace(), *measured)), *self._call_links],
             lone_polls=LONE_POLLS,
@@ -502,17 +502,3 @@ class EtcdService(MultiService):
 def _same(link: ICallLink, member: EtcdServer, identity: Identity) -> ICallLink:
     """Make a link that needs to know neither."""
     return link
-
-
-def _politely(run: RunInThread) -> RunInThread:
-    """Run work in threads to which the system gives time only when others do not need it, where it can."""
-
-    def run_politely(work: Callable[[], Any]) -> Deferred[Any]:
-        def begin() -> Any:
-            with suppress(OSError, AttributeError):
-                os.setpriority(os.PRIO_PROCESS, get_native_id(), 19)  # on Linux, of this thread alone
-            return work()
-
-        return run(begin)
-
-    return run_politely
