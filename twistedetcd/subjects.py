@@ -12,6 +12,8 @@ from itertools import islice
 
 from google.protobuf.message import Message
 
+from twistedetcd.descriptors import is_repeated
+
 SUBJECTS_MAX = 1000
 """The most that is told of one request: a large transaction has a line that can still be read."""
 _FEW = 10
@@ -40,7 +42,7 @@ def subjects(requests: Iterable[Message]) -> Iterator[dict[str, str | int]]:
         found: dict[str, str | int] = {}
         for field, value in message.ListFields():
             if field.message_type is not None:
-                messages += list(value) if field.is_repeated else [value]
+                messages += list(value) if is_repeated(field) else [value]
             elif field.name in _SHOWN:
                 found[field.name] = _text(value) if isinstance(value, bytes) else value
         if found:

@@ -10,8 +10,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import NamedTuple
 
-from crc32c import crc32c
-
+from twistedetcd.checksum import crc32c
 from twistedetcd.interfaces import Work
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.index import Index

@@ -12,13 +12,13 @@ import struct
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from crc32c import crc32c
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime, IStreamClientEndpoint
 from twisted.internet.protocol import Factory
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from twistedetcd.checksum import crc32c
 from twistedetcd.errors import EtcdError, MemberError
 from twistedetcd.interfaces import IImage, IImageSink, IRaftReceiver
 from twistedetcd.peers.connection import Limits, Owner, PeerConnection, Refused

@@ -11,10 +11,10 @@ import os.path
 import re
 from collections.abc import Iterator
 
-from crc32c import crc32c
 from twisted.logger import Logger
 from zope.interface import implementer
 
+from twistedetcd.checksum import crc32c
 from twistedetcd.interfaces import IFiles, ISnapshotter
 from twistedetcd.raft.types import Snapshot
 from twistedetcd.wire import (

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from crc32c import crc32c
 from google.protobuf.message import DecodeError
 
+from twistedetcd.checksum import crc32c
 from twistedetcd.errors import BackendError
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.hash import KeyValueHash

@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from crc32c import crc32c
-
+from twistedetcd.checksum import crc32c
 from twistedetcd.varint import LOW_PARTS, varint
 
 METADATA: Final = 1

@@ -15,8 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from crc32c import crc32c
-
+from twistedetcd.checksum import crc32c
 from twistedetcd.errors import WALCorruptError
 from twistedetcd.varint import LOW, LOW_PARTS
 from twistedetcd.wal.record import CRC, ENTRY, TOPS, shape

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
+from twistedetcd.descriptors import is_repeated
 from twistedetcd.interfaces import Work
 
 _KINDS = {
@@ -123,7 +124,7 @@ def decode(document: Any, message: Message) -> None:
 def _set(message: Message, field: _Field, value: Any) -> None:
     descriptor, name = field.descriptor, field.descriptor.name
     is_message = descriptor.message_type is not None
-    if descriptor.is_repeated:
+    if is_repeated(descriptor):
         if not isinstance(value, list) or isinstance(value, _Object):
             raise _unfit(descriptor, value)
         into = getattr(message, name)
@@ -249,7 +250,7 @@ def _part(field: Any) -> tuple[bytes, Callable[[Any], bytes]]:
         one = lambda value: names.get(value) or b"%d" % value  # noqa: E731
     else:
         one = text_of
-    write = (lambda values: b"[%b]" % b",".join(map(one, values))) if field.is_repeated else one
+    write = (lambda values: b"[%b]" % b",".join(map(one, values))) if is_repeated(field) else one
     return b'"%b":' % field.name.encode(), write
 
 
@@ -278,8 +279,8 @@ def encode_slowly(message: Message) -> Work[list[bytes]]:
         if field.message_type is None:
             pieces.append(write(value))
             continue
-        start = b"[" if field.is_repeated else b""
-        for one in value if field.is_repeated else (value,):
+        start = b"[" if is_repeated(field) else b""
+        for one in value if is_repeated(field) else (value,):
             pieces.append(start)
             start = b","
             if one.ByteSize() > SLICE_BYTES:
@@ -290,7 +291,7 @@ def encode_slowly(message: Message) -> Work[list[bytes]]:
             if length > SLICE_BYTES:
                 length = 0
                 yield
-        if field.is_repeated:
+        if is_repeated(field):
             pieces.append(b"]")
     pieces.append(b"}")
     return pieces

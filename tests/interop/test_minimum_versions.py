@@ -1,0 +1,67 @@
+"""A cluster runs on the lowest library versions that ``setup.cfg`` allows."""
+
+import json
+import shutil
+import sys
+from configparser import ConfigParser
+from pathlib import Path
+from urllib.request import urlopen
+
+from packaging.requirements import Requirement
+
+from tests.interop.clusters import ClusterCase
+from tests.interop.nursery import ROOT
+from tests.interop.servers import if_long, run, wait_until
+from tests.interop.test_tracing import Collector
+
+MAIN = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from twistedetcd.tap import main; main()"
+
+
+def minimum_versions():
+    """Return the requirements of a member with tracing, each pinned to its lower bound."""
+    setup = ConfigParser()
+    setup.read(Path(ROOT, "setup.cfg"))
+    lines = setup["options"]["install_requires"] + setup["options.extras_require"]["tracing"]
+    pins = []
+    for requirement in map(Requirement, filter(None, lines.splitlines())):
+        if requirement.marker is None or requirement.marker.evaluate():
+            requirement.marker = None
+            pins.append(str(requirement).replace(">=", "=="))
+    return pins
+
+
+class MinimumVersionTests(ClusterCase):
+    """The libraries are installed into a temporary virtual environment, which needs a package index."""
+
+    @if_long
+    def test_three_members(self):
+        """Members with peer TLS replicate, restart, serve JSON and metrics, and export spans."""
+        environment = Path(self.mktemp()).absolute()
+        run(sys.executable, "-m", "venv", str(environment))
+        self.addCleanup(shutil.rmtree, environment)
+        python = str(environment / "bin" / "python")
+        run(python, "-m", "pip", "install", "--quiet", "--no-compile", *minimum_versions())
+        collector = Collector()
+        self.addCleanup(lambda: collector.server.stop(None).wait())
+        flags = (
+            "--enable-distributed-tracing",
+            f"--distributed-tracing-address=127.0.0.1:{collector.port}",
+            "--distributed-tracing-sampling-rate=1000000",
+            "--warning-apply-duration=1us",  # Describing a slow request reads protobuf descriptors.
+        )
+        members = self.found(flags=flags, program=[python, "-I", "-c", MAIN])
+        members.start()
+        load = self.write()
+        load.wait_for_more(5, *members.servers)
+        members["m1"].stop()
+        members.start("m1")
+        load.wait_for_more(5, *members.servers)
+        self.settle(load)
+        wait_until(lambda: bool(collector.received), "a span")
+        for server in members.servers.values():
+            everything = b'{"key": "AA==", "range_end": "AA=="}'
+            with urlopen(f"http://{server.endpoint}/v3/kv/range", everything) as response:
+                self.assertGreaterEqual(len(json.load(response)["kvs"]), len(load.acknowledged))
+            with urlopen(f"http://{server.endpoint}/metrics") as response:
+                self.assertIn(b"etcd_server_has_leader 1", response.read())
+            self.assertNotIn("Traceback", server.log.read_text())
