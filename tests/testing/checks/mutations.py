@@ -1,4 +1,4 @@
-"""What the tests of the checkers share: histories that are right, and ways to put one thing wrong."""
+"""Helpers for the checker tests: valid histories, and mutations that inject a single violation."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ SEEDS = range(40)
 
 @lru_cache(len(SEEDS))
 def world(seed: int) -> World:
-    """One of the worlds, made once; nobody may change what is in it."""
+    """Return a cached simulated history, which callers must not modify."""
     return World(seed).run()
 
 
 class Case(NamedTuple):
-    """All that is given to `check`."""
+    """The arguments for `check`."""
 
     operations: list[Operation]
     watches: list[Watch]
@@ -72,7 +72,7 @@ class Case(NamedTuple):
 
 @lru_cache(len(SEEDS))
 def found_in_right_one(seed: int) -> list[Violation]:
-    """What is found before anything is put wrong."""
+    """Return the violations found before any mutation."""
     return Case.of(world(seed)).check()
 
 
@@ -80,7 +80,7 @@ Mutation = Callable[[Case], "Case | None"]
 
 
 class MutationCase(SynchronousTestCase):
-    """Put one thing wrong in many histories."""
+    """Base class for tests that apply one mutation to many valid histories."""
 
     def assertCaught(self, rule: Rule, mutate: Mutation, at_least: int = 3) -> None:
         """
@@ -106,7 +106,7 @@ class MutationCase(SynchronousTestCase):
 
 
 def copy_of(message: Any) -> Any:
-    """A message that may be changed."""
+    """Return a mutable copy of a message."""
     other = type(message)()
     other.CopyFrom(message)
     return other
@@ -125,7 +125,7 @@ def at_revision(message: Any, revision: int) -> Any:
 
 
 def put_event(key: bytes, value: bytes, revision: int) -> Event:
-    """A put that nobody asked for."""
+    """A put that no client requested."""
     return Event(
         kv={
             "key": key,

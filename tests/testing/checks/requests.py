@@ -1,4 +1,4 @@
-"""Requests by chance: valid ones, over few keys, so that they meet."""
+"""Random valid requests over a small key space, so that they conflict."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Requests:
         return self._random.random() < probability
 
     def range(self, revision: int, **fields: Any) -> RangeRequest:
-        """A Range, perhaps at an earlier revision, or at one that is not yet."""
+        """Return a Range, sometimes at a past or future revision."""
         random = self._random
         request = RangeRequest(key=random.choice(KEYS), range_end=random.choice(ENDS), **fields)
         if self._chance(0.3):
@@ -52,7 +52,7 @@ class Requests:
         return request
 
     def put(self, key: bytes = b"") -> PutRequest:
-        """A Put, mostly of a value that nobody else puts."""
+        """Return a Put, usually with a unique value."""
         random = self._random
         self._values += 1
         value = b"x" if self._chance(0.1) else b"%d" % self._values
@@ -73,7 +73,7 @@ class Requests:
         )
 
     def txn(self, revision: int) -> TxnRequest:
-        """A Txn, nested ones in it."""
+        """Return a Txn that may contain nested transactions."""
         compares = [self._compare(revision) for _ in range(self._random.randrange(3))]
         return TxnRequest(compare=compares, success=self._branch(revision), failure=self._branch(revision))
 

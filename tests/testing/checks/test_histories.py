@@ -1,4 +1,4 @@
-"""What a right cluster shows its clients passes."""
+"""Histories from a correct cluster pass every check."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class HistoryTests(SynchronousTestCase):
     """Random clients, delays, unknown outcomes, compactions, leases, locks, and watches that break."""
 
     def test_all_is_known(self) -> None:
-        """Nothing is found, with all that can be given to the check."""
+        """No violation is reported when the check gets all of its optional inputs."""
         unknown = resumed = compacted = expired = 0
         for seed in [*SEEDS, *MORE_SEEDS]:
             one = world(seed) if seed in SEEDS else World(seed).run()
@@ -50,12 +50,12 @@ class HistoryTests(SynchronousTestCase):
                 self.assertEqual([], explained(check(one.history, witness, terms=one.terms)), seed)
 
     def test_long(self) -> None:
-        """A long history is nothing special."""
+        """A long valid history passes."""
         one = World(1000, calls=1000).run()
         self.assertEqual([], explained(check(one.history, one.witness, terms=one.terms, settled=True)))
 
     def test_witness_without_gap(self) -> None:
-        """A witness that misses a revision is none."""
+        """A witness with a missing revision is rejected."""
         changes = world(0).store.changes
         self.assertRaises(ValueError, Witness, changes[:3] + changes[4:])
         self.assertRaises(ValueError, Witness, [Change(2, ())])

@@ -1,4 +1,4 @@
-"""Leases that end too early, too late, or in part; and locks that two hold."""
+"""Detection of early, late and partial lease expiry, and of locks with two holders."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ from twistedetcd.testing.checks.timeline import Timeline
 
 
 def ends(case: Case) -> list[tuple[Change, int]]:
-    """The revisions at which leases ended by themselves."""
+    """Return the revisions at which leases expired."""
     timeline = Timeline(History(case.operations, case.watches))
     ended = check_order(case.operations, Witness(case.changes), timeline).ended
     return [(case.changes[revision - 2], lease) for revision, lease in sorted(ended.items())]
@@ -54,10 +54,10 @@ def with_change(case: Case, change: Change) -> Case:
 
 
 class EndTests(MutationCase):
-    """When a lease ends, and with what."""
+    """Lease violations injected into random histories."""
 
     def test_too_early(self) -> None:
-        """A lease ends before the TTL is over since its last acknowledged renewal."""
+        """An expiry within one TTL of the last acknowledged renewal is detected."""
 
         def mutate(case: Case) -> Case | None:
             end = first(ends(case))
@@ -77,7 +77,7 @@ class EndTests(MutationCase):
         self.assertCaught(Rule.LEASE_KEPT, mutate)
 
     def test_too_late(self) -> None:
-        """A lease is there long after its TTL, while somebody leads."""
+        """A lease that long outlives its TTL while the cluster has a leader is detected."""
 
         def mutate(case: Case) -> Case | None:
             end = first(ends(case))
@@ -98,7 +98,7 @@ class EndTests(MutationCase):
         self.assertCaught(Rule.LEASE_ENDS, mutate)
 
     def test_left(self) -> None:
-        """A lease ends, and one of its keys is left."""
+        """A key that survives its lease's expiry is detected."""
 
         def mutate(case: Case) -> Case | None:
             end = first([end for end, _ in ends(case) if len(end.events) > 1])
@@ -159,7 +159,7 @@ class SmallTests(MutationCase):
         self.assertEqual([Rule.LEASE_KEPT], self.found(ended_at=9.8, terms=LeaseTerms(drift=0.01)))
 
     def test_grace(self) -> None:
-        """It must be gone its TTL and the grace after the last answer, or after there was a leader again."""
+        """A lease must expire within its TTL plus the grace period after the last renewal or election."""
         for led_from, deadline in ((0.0, 5.5 + 10 + 2), (20.0, 20 + 10 + 2)):
             terms = LeaseTerms(0.0, 2, [(led_from, 100.0)])
             renewal = self.renewal(5)
@@ -170,13 +170,13 @@ class SmallTests(MutationCase):
         self.assertEqual([], self.found(self.renewal(5), ended_at=None, terms=leaderless))
 
     def test_unknown_renewal(self) -> None:
-        """A renewal of unknown outcome can come at any time, so nobody knows when the lease has to end."""
+        """A renewal of unknown outcome can take effect at any time, so it removes the expiry deadline."""
         unknown = Operation("c", 5, None, LeaseKeepAliveRequest(ID=7), Unknown("gave up"))
         terms = LeaseTerms(0.0, 2, [(0.0, 100.0)])
         self.assertEqual([], self.found(unknown, ended_at=None, terms=terms))
 
     def test_told_too_early(self) -> None:
-        """Nobody is told that it is gone while it must be there; 0 seconds left may be true."""
+        """A live lease must not be reported as missing, but a remaining TTL of 0 is valid."""
         refused = outcome(LeaseNotFoundError.code, LeaseNotFoundError.message)
         for request, answer in (
             (PutRequest(key=b"b", lease=7), refused),
@@ -193,7 +193,7 @@ class SmallTests(MutationCase):
         self.assertEqual([], self.found(left, ended_at=15))
 
     def test_revoked(self) -> None:
-        """A revoke ends it at any time, but when it is acknowledged the key is gone, and comes no more."""
+        """A lease may be revoked at any time; once that is acknowledged, its key must stay deleted."""
         revoke = self.call(3, LeaseRevokeRequest(ID=7), LeaseRevokeResponse(), 3)
         self.assertEqual([], self.found(revoke, ended_at=3.2))
         unknown = replace(revoke, outcome=Unknown("gave up"))
@@ -202,7 +202,7 @@ class SmallTests(MutationCase):
         self.assertEqual([Rule.LEASE_KEYS], self.found(nothing, ended_at=None))
 
     def test_attached_again(self) -> None:
-        """To a lease that ended nothing is attached, unless it is granted again."""
+        """No key may be attached to an expired lease unless the lease is granted again."""
         again = Event()
         again.CopyFrom(self.put_it)
         again.kv.create_revision = again.kv.mod_revision = 4
@@ -216,10 +216,10 @@ class SmallTests(MutationCase):
 
 
 class LockTests(MutationCase):
-    """One holder."""
+    """Mutual exclusion of locks."""
 
     def test_too_early(self) -> None:
-        """One who stands in line is told that he holds, while another does."""
+        """Granting a lock to a waiter while another client holds it is detected."""
 
         def mutate(case: Case) -> Case | None:
             locks = [op for op in case.operations if isinstance(op.outcome, LockResponse)]
@@ -242,7 +242,7 @@ class LockTests(MutationCase):
         self.assertCaught(Rule.ONE_HOLDER, mutate)
 
     def test_gone(self) -> None:
-        """One whose key was deleted is told that he holds."""
+        """Granting a lock to a client whose key was deleted is detected."""
 
         def mutate(case: Case) -> Case | None:
             locks = [op for op in case.operations if isinstance(op.outcome, LockResponse)]
@@ -270,7 +270,7 @@ class LockTests(MutationCase):
         self.assertEqual([Rule.ONE_HOLDER], [violation.rule for violation in found])
 
     def test_unknown_place(self) -> None:
-        """A lock of unknown outcome may stand in the line, and may leave it."""
+        """A Lock call of unknown outcome may create its key, and may delete it again."""
         enter = Event(kv={"key": b"l/7", "lease": 7, "create_revision": 2, "mod_revision": 2, "version": 1})
         leave = Event(type=Event.DELETE, kv={"key": b"l/7", "mod_revision": 3})
         witness = Witness([Change(2, [enter]), Change(3, [leave])])

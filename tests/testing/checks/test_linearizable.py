@@ -1,4 +1,4 @@
-"""Each way to break the one order is noticed."""
+"""Every kind of linearizability violation is detected."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def acknowledged(case: Case) -> list[Operation]:
 
 
 def puts(case: Case) -> list[Operation]:
-    """Plain puts of values that nobody else puts."""
+    """Return the plain puts that have unique values."""
     return [
         operation
         for operation in acknowledged(case)
@@ -50,7 +50,7 @@ def puts(case: Case) -> list[Operation]:
 
 
 def with_change(case: Case, revision: int, events: list[Event]) -> Case:
-    """Another thing happened at a revision."""
+    """Replace the change at a revision."""
     changes = list(case.changes)
     changes[revision - 2] = changes[revision - 2]._replace(events=events)
     return case._replace(changes=changes)
@@ -69,13 +69,13 @@ def reads(case: Case) -> list[Operation]:
 
 
 def read_at(case: Case, read: Operation, revision: int) -> Case:
-    """A read is answered from the state at another revision, and truly."""
+    """Give a read the response that would be correct at another revision."""
     answer = case.model(revision).apply(read.request)
     return case._replace(operations=exchange(case.operations, read, outcome=answer))
 
 
 class WriteTests(MutationCase):
-    """What happens to acknowledged writes, and where others come from."""
+    """Lost, duplicated and unexplained writes."""
 
     def test_lost(self) -> None:
         """An acknowledged write is not in the history."""
@@ -110,7 +110,7 @@ class WriteTests(MutationCase):
         self.assertCaught(Rule.KEPT, mutate)
 
     def test_half_a_transaction_of_unknown_outcome(self) -> None:
-        """A write that nobody was told of happens as a whole, or not at all."""
+        """A write of unknown outcome must be atomic."""
 
         def mutate(case: Case) -> Case | None:
             told = {write.revision for write in acknowledged(case)}
@@ -127,7 +127,7 @@ class WriteTests(MutationCase):
         self.assertCaught(Rule.EXPLAINED, mutate)
 
     def test_two_at_one_revision(self) -> None:
-        """Two writes were told the same revision."""
+        """Two writes claim the same revision."""
 
         def mutate(case: Case) -> Case | None:
             write = puts(case)[-1]
@@ -148,7 +148,7 @@ class WriteTests(MutationCase):
         self.assertCaught(Rule.EXPLAINED, mutate)
 
     def test_unknown_twice(self) -> None:
-        """So does a write of unknown outcome that happened already."""
+        """A write of unknown outcome is applied twice."""
 
         def mutate(case: Case) -> Case | None:
             happened = {event.kv.value for change in case.changes for event in change.events}
@@ -212,7 +212,7 @@ class WriteTests(MutationCase):
         self.assertCaught(Rule.EXPLAINED, mutate)
 
     def test_record_before(self) -> None:
-        """A put tells a wrong record before it."""
+        """A put returns the wrong ``prev_kv``."""
 
         def mutate(case: Case) -> Case | None:
             told = [put for put in puts(case) if put.outcome.HasField("prev_kv")]
@@ -225,7 +225,7 @@ class WriteTests(MutationCase):
         self.assertCaught(Rule.ANSWER, mutate)
 
     def test_deleted(self) -> None:
-        """A delete tells a wrong number."""
+        """A delete returns the wrong count."""
 
         def mutate(case: Case) -> Case | None:
             told = [op for op in acknowledged(case) if isinstance(op.outcome, DeleteRangeResponse)]
@@ -238,7 +238,7 @@ class WriteTests(MutationCase):
         self.assertCaught(Rule.ANSWER, mutate)
 
     def test_wrong_branch(self) -> None:
-        """A transaction tells the other branch."""
+        """A transaction reports the wrong branch."""
 
         def mutate(case: Case) -> Case | None:
             told = [op for op in acknowledged(case) if isinstance(op.outcome, TxnResponse)]
@@ -250,10 +250,10 @@ class WriteTests(MutationCase):
 
 
 class ReadTests(MutationCase):
-    """What reads show."""
+    """Stale and incorrect reads."""
 
     def test_stale(self) -> None:
-        """A leader that was deposed answers from what it has."""
+        """A deposed leader serves a stale read."""
 
         def mutate(case: Case) -> Case | None:
             timeline = Timeline(History(case.operations, case.watches))
@@ -308,7 +308,7 @@ class ReadTests(MutationCase):
             self.assertCaught(Rule.ANSWER, mutate)
 
     def test_serializable(self) -> None:
-        """A local read may be old, but it must be true."""
+        """A serializable read may be stale, but must be correct for its revision."""
 
         def mutate(case: Case) -> Case | None:
             local = [
@@ -347,7 +347,7 @@ class ReadTests(MutationCase):
 
 
 class AssignTests(SynchronousTestCase):
-    """Who made which of the revisions that nobody claims."""
+    """Matching of unclaimed revisions to candidate writes."""
 
     def chosen(self, options: dict[int, str]) -> dict[int, str]:
         """Candidates are letters, here."""
@@ -361,17 +361,17 @@ class AssignTests(SynchronousTestCase):
         return {revision: candidate.operation.client for revision, candidate in found.items()}
 
     def test_gives_way(self) -> None:
-        """Who could have made several revisions leaves one to him who could have made no other."""
+        """A candidate that fits several revisions yields to one that fits only a single revision."""
         self.assertEqual({2: "c", 3: "a", 4: "b"}, self.chosen({2: "abc", 3: "a", 4: "ab"}))
         self.assertEqual({2: "b", 3: "a"}, self.chosen({2: "ab", 3: "a"}))
 
     def test_once(self) -> None:
-        """Nobody makes two; then one revision is left over, and another that nobody can have made."""
+        """A candidate explains at most one revision, and the rest stay unmatched."""
         self.assertEqual({2: "a"}, self.chosen({2: "a", 3: "a", 4: ""}))
 
 
 class SmallTests(MutationCase):
-    """What is easier to see in a history of a few calls."""
+    """Short hand-written histories."""
 
     def put(self, number: int, key: bytes = b"a", **fields: object) -> Operation:
         """The put that makes revision ``number``, at the time of that number."""
@@ -396,7 +396,7 @@ class SmallTests(MutationCase):
         return [violation.rule for violation in check(History(operations))]
 
     def test_serializable_back(self) -> None:
-        """One member does not go back for a client; another may be behind it."""
+        """A client's revisions never decrease on one member, but another member may lag."""
         writes = self.put(2), self.put(3)
         later = self.read(4, 3, "m1", serializable=True)
         self.assertEqual([], self.rules(*writes, later, self.read(5, 2, "m2", serializable=True)))

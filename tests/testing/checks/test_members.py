@@ -1,4 +1,4 @@
-"""Members that lost something, or hold something else; and what errors say."""
+"""Detection of lost or divergent data on members, and classification of errors."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from twistedetcd.testing.checks import Refused, Rule, Unknown, outcome
 
 
 class MemberTests(MutationCase):
-    """All hold the same, and all that was acknowledged."""
+    """All members have the same history, including every acknowledged write."""
 
     def with_member(self, case: Case, revision: int | None) -> Case:
         """A member has something else at a revision, or ends too early."""
@@ -30,7 +30,7 @@ class MemberTests(MutationCase):
         self.assertCaught(Rule.SAME_HISTORY, lambda case: self.with_member(case, None))
 
     def test_other(self) -> None:
-        """A member has something else."""
+        """A member has a different change at some revision."""
         self.assertCaught(Rule.SAME_HISTORY, lambda case: self.with_member(case, 4))
 
     def test_hash(self) -> None:
@@ -51,10 +51,10 @@ class MemberTests(MutationCase):
 
 
 class OutcomeTests(SynchronousTestCase):
-    """Only what is known to be definite is."""
+    """An error is indeterminate unless it is known to be definite."""
 
     def test_refused(self) -> None:
-        """What was refused before it was proposed, or by all members alike."""
+        """A rejection before the proposal, or a deterministic one at apply time, is definite."""
         for error in (
             errors.TooManyRequestsError,
             errors.CompactedError,
@@ -69,7 +69,7 @@ class OutcomeTests(SynchronousTestCase):
         self.assertIsInstance(outcome(Code.UNIMPLEMENTED, "unknown service foo"), Refused)
 
     def test_unknown(self) -> None:
-        """What may be on its way, or was done all the same; and what nobody has ever heard of."""
+        """Unrecognized errors, and errors after which the write may still be applied, are indeterminate."""
         for error in (
             errors.TimeoutError,
             errors.LeaderChangedError,

@@ -1,4 +1,4 @@
-"""The model says what the store says."""
+"""The reference model agrees with the real store."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ KINDS = {
 
 
 def answer(call: Any) -> Any:
-    """A response without what only a server knows; or the refusal."""
+    """Return the response without server-specific fields, or the error."""
     try:
         response = call()
     except EtcdError as error:
@@ -99,7 +99,7 @@ class ModelTests(SynchronousTestCase):
                 self.assertEqual(expected, found, (seed, read))
 
     def test_evaluated_only(self) -> None:
-        """To say what a request would do changes nothing."""
+        """Evaluating a request does not change the model."""
         model = Model()
         model.apply(PutRequest(key=b"a", value=b"1"))
         _, events = model.evaluate(PutRequest(key=b"a", value=b"2"))
@@ -108,7 +108,7 @@ class ModelTests(SynchronousTestCase):
         self.assertEqual(2, model.revision)
 
     def test_past(self) -> None:
-        """Every revision can be read, also where a base is all that is known of what was before."""
+        """Past revisions are readable, even in a model that starts from base records."""
         model = Model()
         for value in (b"1", b"2", b"3"):
             model.apply(PutRequest(key=b"a", value=value))

@@ -1,4 +1,4 @@
-"""Each way to break a guarantee of watches is noticed."""
+"""Every kind of watch guarantee violation is detected."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Received = list[tuple[float, WatchResponse]]
 
 
 def telling(watch: Watch) -> list[int]:
-    """Where in it there are whole responses with events."""
+    """Return the positions of a watch's unfragmented responses that carry events."""
     places = []
     before: WatchResponse | None = None
     for place, (_, response) in enumerate(watch.received):
@@ -25,7 +25,7 @@ def telling(watch: Watch) -> list[int]:
 
 
 def longest(case: Case, least: int = 2) -> Watch | None:
-    """The watch that is told of most."""
+    """Return the busiest watch."""
     watch = max(case.watches, key=lambda watch: len(telling(watch)))
     return watch if len(telling(watch)) >= least else None
 
@@ -74,7 +74,7 @@ class WatchTests(MutationCase):
         self.assertCaught(Rule.RELIABLE, part)
 
     def test_never_told(self) -> None:
-        """Who listens to the end is told everything."""
+        """A watch that stays open must receive every event."""
 
         def mutate(case: Case) -> Case | None:
             listening = [
@@ -166,7 +166,7 @@ class WatchTests(MutationCase):
         self.assertCaught(Rule.ENDED, mutate)
 
     def test_needless_compaction(self) -> None:
-        """A watch is told that what it needs was compacted, but it needs only what is there."""
+        """A watch fails as compacted although its revisions are still available."""
 
         def mutate(case: Case) -> Case | None:
             watch, received, places = self.received(case)
@@ -229,7 +229,7 @@ class WatchTests(MutationCase):
         self.assertCaught(Rule.TRUE_EVENTS, mutate)
 
     def test_bookmark(self) -> None:
-        """Progress is told beyond what was told."""
+        """A progress notification is ahead of the delivered events."""
 
         def mutate(case: Case) -> Case | None:
             watch, received, places = self.received(case)
@@ -243,7 +243,7 @@ class WatchTests(MutationCase):
         self.assertCaught(Rule.BOOKMARKABLE, mutate)
 
     def test_resumed(self) -> None:
-        """A watch that goes on for another begins a revision too late, or too early."""
+        """A resumed watch starts one revision too late or too early."""
 
         def mutate(case: Case, by: int) -> Case | None:
             resumed = [
@@ -262,7 +262,7 @@ class WatchTests(MutationCase):
         self.assertCaught(Rule.RESUMABLE, lambda case: mutate(case, -1))
 
     def test_without_witness(self) -> None:
-        """The answers alone show what comes twice or out of order."""
+        """Duplicate and reordered events are detected without a witness."""
         caught = 0
 
         def rules(watch: Watch) -> list[Rule]:

@@ -58,7 +58,7 @@ class Store(Model):
 
 
 class World:
-    """Everything there is.  The same seed makes the same history."""
+    """A model cluster and its clients.  The same seed produces the same history."""
 
     def __init__(self, seed: int, calls: int = 120, unknown: float = 0.1) -> None:
         self.random = Random(seed)
@@ -208,14 +208,14 @@ class World:
         return answer
 
     def lock(self, request: LockRequest, call: Call) -> None:
-        """Stand in line; the answer comes when the place is the first."""
+        """Queue for a lock; the response is sent once the key is first in the queue."""
         key = b"%s/%x" % (request.name, request.lease)
         if self.store.get(key) is None:
             self.store.apply(PutRequest(key=key, lease=request.lease))
         self._waiting.append((request.name, key, call))
 
     def hold(self, key: bytes) -> None:
-        """Somebody was told that he holds a lock, and will unlock it."""
+        """Schedule the unlock for a client that acquired a lock."""
         self._holding.append(key)
 
     def _is_first(self, name: bytes, key: bytes) -> bool:
@@ -247,7 +247,7 @@ class Call:
             world._at(world.now + 0.5, lambda: world._client(client))
 
     def happen(self) -> None:
-        """It is this call's turn in the one order; one that was given up may never have it, or late."""
+        """Execute the call at its linearization point; an abandoned call may get there late or never."""
         world = self.world
         if self.give_up and world.random.random() < 0.5:
             return
@@ -272,7 +272,7 @@ class Call:
             world.later(lambda: self._return(answer))
 
     def locked(self, key: bytes) -> None:
-        """It is the first in its line."""
+        """Complete a Lock call whose key is first in the queue."""
         if self.give_up:
             return
         answer = LockResponse(header=self.world.header(), key=key)
@@ -280,7 +280,7 @@ class Call:
         self.world.later(lambda: self._record(self.world.now, answer))
 
     def still_waits(self) -> None:
-        """It ends without an answer."""
+        """End the call without a response."""
         if not self.give_up:
             self._record(None, Unknown("waits"))
 
@@ -298,7 +298,7 @@ class Call:
 
 
 class Watcher:
-    """Somebody who watches on and on, with one watch after the other, at one member after the other."""
+    """A client that watches continuously, resuming its watch on different members."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -339,7 +339,7 @@ class Watcher:
         self.world.watches.append(self._watch)
 
     def go_on(self) -> None:
-        """Tell it of something, of nothing new, that it was compacted away; or break its stream."""
+        """Send events, a progress notification or a compaction error to the watch, or break its stream."""
         world, random = self.world, self.world.random
         if world._calls <= 0:
             return
@@ -397,7 +397,7 @@ class Watcher:
                 yield told
 
     def finish(self) -> None:
-        """All that is left."""
+        """Deliver all remaining events."""
         if self._watch is None or (self.world.watches and self._watch in self.world.watches):
             return
         for member in MEMBERS:

@@ -1,26 +1,24 @@
 """
-checks: finds out whether what clients saw breaks etcd's promises.
+Verification of client histories against etcd's consistency guarantees.
 
-The requests of clients and their answers go into a `History`; `check` returns the promises that they break.
-It makes no difference how the calls were made: in a simulation, in an application's own tests, over a
-network.
+Record requests and responses in a `History`, and `check` returns the violations.  The history can come from a
+simulation, an application's tests or a real cluster.
 
-Most promises need a `Witness`: every change that was committed, read from a member that has them all (a watch
-from revision 1 will do).  Then each answer is compared with what a model says at its revision, and each
-revision must be some request's effect.  A witness that begins later, after a compaction, with the records
-that lived then, settles what came after.  For all before, and without a witness, only this can be concluded:
-no revision has two writes, revisions never contradict the order of the calls, a record looks the same to all
-clients, and no read shows a key older than an acknowledged write of it.
+Most checks need a `Witness`: every committed change, read from an up-to-date member (for example by a watch
+from revision 1).  Each response is then compared with a reference model at its revision, and each revision
+must be the effect of some request.  A witness may also start after a compaction, from the keys that existed
+then.  Where no witness applies, only these are checked: no two writes share a revision, revisions agree with
+real-time order, a key at one revision looks the same to all clients, and no read returns a key older than an
+acknowledged write to it.
 
-Times are numbers on one clock, the recorder's.  What has equal times counts as having happened at once, and
-may have been in either order: where a clock stands still, a counter is the sharper clock, except for leases,
-which need seconds.
+All timestamps come from the recorder's clock, and equal timestamps count as concurrent.  If the clock stands
+still between events, a counter gives stricter checks, but the lease checks need seconds.
 
-Yours to change: a rule, with a test that breaks it; another kind of request in ``attempt.py``.
-With care: whatever is allowed for want of knowledge, in ``linearizable.py`` and ``leases.py``; too much, and
-nothing is found.
-Never: anything that a correct server may do, reported.
-Inside, imports point down: check; linearizable, monotonic, watches, leases, locks, durability, hashes;
+No check may report behaviour that is valid for a correct server.  ``linearizable`` and ``leases`` therefore
+allow for unknown outcomes; widening those allowances hides bugs.  Each rule has a test that violates it.
+Request types are modelled in ``attempt``.
+
+Import order, top first: check; linearizable, monotonic, watches, leases, locks, durability, hashes;
 explaining, unwitnessed; wanted, timeline; effects; model; attempt; ranges; outcomes; history; rules.
 """
 

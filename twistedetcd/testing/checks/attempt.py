@@ -1,4 +1,4 @@
-"""A request carried out on top of a model, which stays as it is: the answer, and what it would change."""
+"""Dry run of a request against the reference model, producing its response and events."""
 
 from __future__ import annotations
 
@@ -28,30 +28,30 @@ from twistedetcd.testing.checks.ranges import holds, inside, select
 
 
 class State(Protocol):
-    """The parts of a model that an attempt reads."""
+    """The read-only view of the model that an `Attempt` needs."""
 
     revision: int
     compact_revision: int
 
     def get(self, key: bytes) -> KeyValue | None:
-        """The record of a key, if it lives."""
+        """Return a key's current record, or ``None`` if the key does not exist."""
 
     def scan(self, key: bytes, range_end: bytes, revision: int) -> list[KeyValue]:
-        """The records of a range at a revision, in the order of keys."""
+        """Return the records in a key range at a revision, sorted by key."""
 
     def has_lease(self, lease: int) -> bool:
-        """Whether there is such a lease."""
+        """Return whether the lease exists."""
 
     def keys_of(self, lease: int) -> Iterable[bytes]:
-        """The keys that are attached to a lease."""
+        """Return the keys attached to a lease."""
 
 
 class Attempt:
     """
-    One request.  It is taken for valid: only what depends on the state is refused.
+    A dry run of one request.  The request is assumed well-formed, so only state-dependent errors occur.
 
     Attributes:
-        events: What it changes, in order.
+        events: The events that the request would produce, in order.
     """
 
     def __init__(self, state: State) -> None:
@@ -61,13 +61,13 @@ class Attempt:
 
     def run(self, request: Message) -> Message:
         """
-        Carry a Range, Put, DeleteRange, Txn or LeaseRevoke out.
+        Evaluate a Range, Put, DeleteRange, Txn or LeaseRevoke request without changing the model.
 
         Returns:
             The response, whose header has only a revision.
 
         Raises:
-            EtcdError: It would be refused.
+            EtcdError: The server would reject the request.
         """
         match request:
             case PutRequest():
@@ -87,9 +87,9 @@ class Attempt:
                 return self._delete_range(request)
             case LeaseRevokeRequest():
                 return self._revoke(request)
-        raise TypeError(f"no model of {type(request).__name__}")
+        raise TypeError(f"the model does not support {type(request).__name__}")
 
-    # The state that it sees.
+    # The model's state, overlaid with this request's pending changes.
 
     @property
     def _revision(self) -> int:
@@ -113,7 +113,7 @@ class Attempt:
         self.events.append(event)
         self._pending[event.kv.key] = None if event.type == Event.DELETE else event.kv
 
-    # Refusals.
+    # Validation.
 
     def _check_range(self, request: RangeRequest) -> None:
         if request.revision > self._state.revision:
@@ -188,7 +188,7 @@ class Attempt:
     # Transactions.
 
     def _branches(self, request: TxnRequest) -> _Taken:
-        """All compares, of nested transactions too, look at the state before the first operation."""
+        """Choose all branches, including nested ones, from the state before the first operation."""
         state = self._state
         succeeded = all(
             holds(compare, state.scan(compare.key, compare.range_end, state.revision))
@@ -207,7 +207,7 @@ class Attempt:
         )
 
     def _txn(self, request: TxnRequest, taken: _Taken) -> TxnResponse:
-        # The header of a nested one is there, and empty.
+        # A nested transaction's response has a header, but it is empty.
         answer = TxnResponse(header=ResponseHeader(), succeeded=taken.succeeded)
         for operation, inner in taken.operations:
             kind = operation.WhichOneof("request")
@@ -226,7 +226,7 @@ class Attempt:
 
 
 class _Taken:
-    """The branch that a transaction takes; with each nested one the branch that it takes."""
+    """The branch chosen for a transaction and, recursively, for its nested transactions."""
 
     __slots__ = ("operations", "succeeded")
 

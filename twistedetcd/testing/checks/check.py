@@ -1,4 +1,4 @@
-"""All checks at once."""
+"""Entry point that runs every consistency check on a history."""
 
 from __future__ import annotations
 
@@ -26,20 +26,20 @@ def check(
     settled: bool = False,
 ) -> list[Violation]:
     """
-    Look for broken promises.
+    Check a client history against etcd's guarantees.
 
     Args:
-        history: What clients saw.  Every write belongs into it, the Compact requests that servers make by
-            themselves included; no matter what of the rest is left out.
-        witness: The changes that were committed.  Without it leases and locks are not checked, and little of
-            the rest is.
-        members: What each member that is up to date holds at the end.
-        terms: How exactly leases can be held to their time.
+        history: The recorded operations and watches.  It must include every write, even automatic
+            compactions; anything else may be omitted.
+        witness: The committed changes.  Without it, leases and locks are not checked and the other checks are
+            much weaker.
+        members: The final history of each up-to-date member, by name.
+        terms: Timing tolerances for lease expiry.
         held: Locks that clients took without the Lock service.
         settled: Whether all changes had time to reach the watches that are still open.
 
     Returns:
-        All that was found: one broken promise often shows in several ways.
+        All violations found; a single bug often causes several.
     """
     operations = history.operations
     timeline = Timeline(history)

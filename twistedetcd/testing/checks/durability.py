@@ -15,8 +15,8 @@ def check_durability(operations: Sequence[Operation], members: Mapping[str, Witn
     Look for every acknowledged write in every member's history.
 
     Args:
-        operations: All that were recorded.
-        members: The history of each member that had time to catch up.  What it compacted is not looked for.
+        operations: All recorded operations.
+        members: The history of each member that had time to catch up.  Compacted revisions are skipped.
     """
     writes = [operation for operation in operations if changed(operation)]
     for name, history in members.items():
@@ -26,14 +26,14 @@ def check_durability(operations: Sequence[Operation], members: Mapping[str, Witn
                 continue
             change = history.change(revision)
             if change is None or not _holds(change, write):
-                has = "nothing there" if change is None else "something else there"
-                text = f"{name} has {has}: revision {revision} was acknowledged"
+                has = "no change" if change is None else "a different change"
+                text = f"{name} has {has} at acknowledged revision {revision}"
                 yield Violation(Rule.DURABLE, text, [write])
     yield from _same(members)
 
 
 def _holds(change: Change, write: Operation) -> bool:
-    """Whether a change has the puts that were acknowledged, in order, and as many deletes."""
+    """Return whether a change has the write's acknowledged puts, in order, and its number of deletes."""
     puts, deleted = effects(write)
     had = [(event.kv.key, event.kv.value) for event in change.events if event.type == Event.PUT]
     return len(change.events) == len(puts) + deleted and all(
@@ -43,7 +43,7 @@ def _holds(change: Change, write: Operation) -> bool:
 
 
 def _same(members: Mapping[str, Witness]) -> Iterator[Violation]:
-    """Compare each history with that of the first member, where both have not compacted it."""
+    """Compare each member's history with the first member's, over the revisions that both retain."""
     first_name, first = next(iter(members.items()), ("", None))
     for name, other in members.items():
         assert first is not None

@@ -1,4 +1,4 @@
-"""Reads from an operation's answer its place in the order, and what it changed."""
+"""Classification of recorded operations: whether they are linearizable, and which keys they changed."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def _local(operation: RequestOp) -> bool:
 
 
 def is_linearizable(request: Message) -> bool:
-    """Whether the answer has its place in the one order; others come from what a member happens to have."""
+    """Return whether a request is linearizable rather than served from a member's local state."""
     if isinstance(request, RangeRequest):
         return not request.serializable
     if isinstance(request, TxnRequest):
@@ -59,7 +59,7 @@ def _txn_changed(answer: TxnResponse) -> bool:
 
 
 def changed(operation: Operation) -> bool:
-    """Whether the answer says that this made the revision of its header."""
+    """Return whether the response shows that the operation created the revision in its header."""
     match operation.outcome:
         case PutResponse():
             return True
@@ -72,7 +72,7 @@ def changed(operation: Operation) -> bool:
 
 class Effects(NamedTuple):
     """
-    The changes that an answer reports.
+    The puts and deletes that a response reports.
 
     Attributes:
         puts: Keys and values; the value is ``None`` where the old one was kept.
@@ -84,7 +84,7 @@ class Effects(NamedTuple):
 
 
 def effects(operation: Operation) -> Effects:
-    """Return the changes that the answer to a Put, DeleteRange or Txn reports."""
+    """Return the changes that the response to a Put, DeleteRange or Txn reports."""
     puts: list[tuple[bytes, bytes | None]] = []
     deleted = 0
     for request, answer in _parts(operation.request, operation.outcome):
@@ -98,18 +98,18 @@ def effects(operation: Operation) -> Effects:
 def _parts(request: Message, answer: object) -> Iterator[tuple[Message, Message]]:
     if isinstance(request, TxnRequest) and isinstance(answer, TxnResponse):
         taken = request.success if answer.succeeded else request.failure
-        for asked, told in zip(taken, answer.responses, strict=False):
+        for asked, result in zip(taken, answer.responses, strict=False):
             kind = asked.WhichOneof("request") or ""
-            yield from _parts(getattr(asked, kind), getattr(told, kind.replace("request", "response")))
+            yield from _parts(getattr(asked, kind), getattr(result, kind.replace("request", "response")))
     elif isinstance(answer, Message):
         yield request, answer
 
 
 def unplaced_writes(operation: Operation) -> list[Message]:
     """
-    The requests that an operation may have made a revision with, which its answer does not tell.
+    Return the writes with which an operation may have created a revision that its response does not claim.
 
-    That is any write of unknown outcome; and those whose answers do not tell whether the revision is theirs.
+    This covers writes of unknown outcome, and Lock, Unlock and LeaseRevoke requests.
     """
     if isinstance(operation.outcome, Refused):
         return []
@@ -120,12 +120,12 @@ def unplaced_writes(operation: Operation) -> list[Message]:
         case UnlockRequest(key=key):
             return [DeleteRangeRequest(key=key)]
         case LockRequest() as request:
-            # If the request has no lease, only the server knows the key before the answer.
+            # If the request has no lease, only the server knows the key before the response.
             key = answer.key if isinstance(answer, LockResponse) else b"%s/%x" % (request.name, request.lease)
             absent = Compare(target=Compare.CREATE, key=key)
             put = PutRequest(key=key, lease=int(key.rpartition(b"/")[2], 16))
             enter: Message = TxnRequest(compare=[absent], success=[RequestOp(request_put=put)])
-            # A client that gives up leaves the line.
+            # A failed or cancelled Lock call may also have deleted its key.
             return [enter] if isinstance(answer, LockResponse) else [enter, DeleteRangeRequest(key=key)]
         case PutRequest() | DeleteRangeRequest() | TxnRequest():
             return [operation.request] if isinstance(answer, Unknown) else []
@@ -134,12 +134,12 @@ def unplaced_writes(operation: Operation) -> list[Message]:
 
 class Reach(NamedTuple):
     """
-    Keys that a request may change.
+    A key range that a request may modify.
 
     Attributes:
-        key: The first.
-        range_end: As on the wire.
-        value: What it puts there, if it puts, and that is known.
+        key: The start of the range.
+        range_end: The end of the range, as in the etcd API.
+        value: The value written; ``None`` for a delete or a put with ``ignore_value``.
     """
 
     key: bytes
@@ -148,7 +148,7 @@ class Reach(NamedTuple):
 
 
 def reaches(request: Message) -> Iterator[Reach]:
-    """All that a Put, DeleteRange or Txn may change, whichever branch it takes."""
+    """Yield every key range that a Put, DeleteRange or Txn may modify, in either branch."""
     match request:
         case PutRequest():
             yield Reach(request.key, b"", None if request.ignore_value else request.value)

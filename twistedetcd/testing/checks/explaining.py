@@ -1,4 +1,4 @@
-"""Finds the requests behind revisions that no answer claims: each once at most, and after its call."""
+"""Matching of revisions that no response claims to the requests that may have created them."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from twistedetcd.testing.checks.ranges import inside
 
 class Candidate(NamedTuple):
     """
-    A write that may have happened at a revision which its answer does not tell.
+    A write that may have been applied at a revision that its response does not claim.
 
     Attributes:
         operation: The operation.
         request: The write that it may have made.
-        after: The highest revision that was known when it was called.
-        revision: The only one that it can have; 0 if any may be.
+        after: The highest revision that any client had observed when the operation started.
+        revision: The only revision that the write can have created; 0 if unconstrained.
     """
 
     operation: Operation
@@ -35,12 +35,12 @@ class Candidate(NamedTuple):
 
 
 class Candidates:
-    """All candidates, found by a key that they may change."""
+    """An index of candidate writes by the keys that they may modify."""
 
     def __init__(self, operations: Sequence[Operation], known: Callable[[float], int]) -> None:
         """
         Args:
-            operations: All that were recorded.
+            operations: All recorded operations.
             known: Returns the highest revision that any client knew of before a time.
         """
         self._by_key: dict[tuple[bytes, bytes | None], list[Candidate]] = {}
@@ -48,9 +48,9 @@ class Candidates:
         self._by_lease: dict[int, list[Candidate]] = {}
         for operation in operations:
             for request in unplaced_writes(operation):
-                # A lock's answer comes long after its place in the line.
-                told = 0 if isinstance(operation.request, LockRequest) else operation.revision
-                candidate = Candidate(operation, request, known(operation.called_at), told)
+                # A Lock response may carry a much later revision than the one that created its key.
+                revision = 0 if isinstance(operation.request, LockRequest) else operation.revision
+                candidate = Candidate(operation, request, known(operation.called_at), revision)
                 if isinstance(request, LeaseRevokeRequest):
                     self._by_lease.setdefault(request.ID, []).append(candidate)
                 for reach in dict.fromkeys(reaches(request)):
@@ -60,7 +60,7 @@ class Candidates:
                         self._by_key.setdefault((reach.key, reach.value), []).append(candidate)
 
     def _near(self, model: Model, event: Event) -> Iterator[Candidate]:
-        """The candidates whose first event this may be; only deletes have ranges."""
+        """Yield the candidates that could have produced ``event`` as their first event."""
         key = event.kv.key
         if event.type == Event.PUT:
             yield from self._by_key.get((key, event.kv.value), ())
@@ -72,7 +72,7 @@ class Candidates:
                     yield candidate
 
     def of(self, model: Model, change: Change) -> list[Candidate]:
-        """The candidates that may have made a revision, on top of a model of all before it."""
+        """Return the candidates that could have produced ``change``, given the model just before it."""
         found: dict[int, Candidate] = {}
         for candidate in self._near(model, change.events[0]):
             possible = candidate.after < change.revision and candidate.revision in (0, change.revision)
@@ -85,7 +85,7 @@ def _does(model: Model, request: Message, change: Change) -> bool:
     try:
         _, events = model.evaluate(request)
     except CompactedError:
-        return True  # It reads what is before the witness, so its effect is unknown.
+        return True  # The request reads a revision before the witness, so its effect is unknown.
     except EtcdError:
         return False
     return events == list(change.events)
@@ -93,15 +93,15 @@ def _does(model: Model, request: Message, change: Change) -> bool:
 
 def assign(options: dict[int, list[Candidate]]) -> dict[int, Candidate]:
     """
-    Give each revision a candidate of its own, as far as that is possible.
+    Match as many revisions as possible to distinct candidates, using Kuhn's augmenting paths.
 
     Args:
-        options: The candidates of each revision.  (Augmenting paths: Kuhn's matching.)
+        options: The candidates for each revision.
     """
-    holder: dict[int, int] = {}  # id of a candidate: the revision that has it
+    holder: dict[int, int] = {}  # id(candidate) -> its matched revision
     chosen: dict[int, Candidate] = {}
     for wanting in options:
-        # Breadth first: from a revision to its candidates, from each to the revision that has it.
+        # Breadth-first search for an augmenting path that ends at an unmatched candidate.
         came_from: dict[int, tuple[int, Candidate]] = {}
         queue, free = [wanting], None
         for revision in queue:
@@ -124,12 +124,12 @@ def assign(options: dict[int, list[Candidate]]) -> dict[int, Candidate]:
 
 
 def ended_lease(model: Model, events: Sequence[Event]) -> int:
-    """The lease whose end a revision looks like, as it only deletes keys of one lease; or 0."""
+    """Return the lease ID if the events only delete keys of one lease, as an expiry does; otherwise 0."""
     leases = {0 if event.type == Event.PUT else lease_of(model, event.kv.key) for event in events}
     return leases.pop() if len(leases) == 1 else 0
 
 
 def lease_of(model: Model, key: bytes) -> int:
-    """The lease that a key is attached to, or 0."""
+    """Return the ID of the lease that a key is attached to, or 0."""
     item = model.get(key)
     return item.lease if item is not None else 0

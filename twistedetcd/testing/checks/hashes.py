@@ -10,7 +10,7 @@ from twistedetcd.testing.checks.rules import Rule, Violation
 
 
 def check_hashes(operations: Sequence[Operation]) -> Iterator[Violation]:
-    """Compare all answers to HashKV with others of the same revision and compact revision."""
+    """Check that HashKV responses with the same revision and compact revision have the same hash."""
     known: dict[tuple[int, int], Operation] = {}
     for operation in operations:
         answer = operation.outcome

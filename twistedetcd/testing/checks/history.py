@@ -1,4 +1,4 @@
-"""Requests and answers as clients saw them, however the calls were made."""
+"""Data types for a recorded history: client operations, watches and committed changes."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ TEXT_MAX = 200
 
 
 class Refused(NamedTuple):
-    """An error that says that nothing was done."""
+    """The outcome of a request that failed and definitely had no effect."""
 
     code: Code
     text: str
 
 
 class Unknown(NamedTuple):
-    """No answer, or an error that does not say so: the request happens once at most, at any time."""
+    """An indeterminate outcome, such as a timeout: the request may take effect at most once, at any time."""
 
     text: str
 
 
 def brief(message: Message) -> str:
-    """A message on one line, cut where it gets long."""
+    """Format a protobuf message on one line, truncated to `TEXT_MAX` characters."""
     text = MessageToString(message, as_one_line=True)
     return text if len(text) <= TEXT_MAX else text[:TEXT_MAX] + "..."
 
@@ -38,17 +38,17 @@ def brief(message: Message) -> str:
 @dataclass(frozen=True, slots=True, eq=False)
 class Operation:
     """
-    One call.  Two calls are never equal, however alike they look.
+    One recorded client call.  Operations compare by identity.
 
     Attributes:
-        client: The client; it may have several calls on their way.
+        client: The client's name; a client may have several calls in flight.
         called_at: The time of the call, by the recorder's clock.
-        returned_at: When the outcome was there; ``None`` if the client gave up waiting, or waits still.
+        returned_at: The completion time; ``None`` if the call was abandoned or is still pending.
         request: The request.
-        outcome: The answer or error.
-        member: The member that was asked.  If it starts again it may answer serializable reads with less than
-            before, so it needs a new name then.
-        revision: That of the answer's header; 0 if there is none.
+        outcome: The response or error.
+        member: The member that received the request.  Use a new name after each restart, because a restarted
+            member may serve serializable reads at an older revision.
+        revision: The revision in the response header; 0 if there is none.
     """
 
     client: str
@@ -65,36 +65,36 @@ class Operation:
 
     @property
     def kind(self) -> str:
-        """Which request, as ``Put`` for a ``PutRequest``."""
+        """The request type's short name, such as ``Put`` for a ``PutRequest``."""
         return str(type(self.request).__name__).removesuffix("Request")
 
     def __str__(self) -> str:
         outcome = self.outcome
         if isinstance(outcome, Refused):
-            told = f"refused: {outcome.text}"
+            result = f"refused: {outcome.text}"
         elif isinstance(outcome, Unknown):
-            told = f"unknown: {outcome.text}"
+            result = f"unknown: {outcome.text}"
         else:
-            told = brief(outcome)
+            result = brief(outcome)
         asked = f"{self.kind} {brief(self.request)}".rstrip()
         place = f"@{self.member}" if self.member else ""
         until = "" if self.returned_at is None else f"{self.returned_at:g}"
-        return f"{self.client}{place} {self.called_at:g}..{until} {asked} -> {told}"
+        return f"{self.client}{place} {self.called_at:g}..{until} {asked} -> {result}"
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Watch:
     """
-    One watch, of one stream, until it is cancelled or its stream breaks.
+    One recorded watch, from its creation until it is cancelled or its stream breaks.
 
     Attributes:
         client: The client.
-        request: What it asked for.
-        called_at: When.
-        received: Each response in the order of arrival, with its time.  One for all watches of a stream, with
-            watch id -1, is a response to each of them.
+        request: The create request.
+        called_at: The time at which the request was sent.
+        received: ``(time, response)`` pairs in arrival order.  A broadcast response (watch ID -1) is recorded
+            for every watch on the stream.
         ended_at: When the client stopped listening or its stream broke; ``None`` if it listens to the end.
-        continues: The watch that this one goes on for, after a broken stream or a compaction.
+        continues: The watch that this one resumes after a broken stream or a compaction.
     """
 
     client: str
@@ -106,7 +106,7 @@ class Watch:
 
     @property
     def start_revision(self) -> int:
-        """The first revision that it is to tell of; 0 if that was never settled."""
+        """The first revision that the watch covers; 0 if it was neither requested nor confirmed."""
         if self.request.start_revision:
             return self.request.start_revision
         first = self.received[0][1] if self.received else None
@@ -114,7 +114,7 @@ class Watch:
 
     @property
     def next_revision(self) -> int:
-        """Where another watch has to begin to go on for this one; 0 to begin as this one did, from now on."""
+        """The start revision for a watch that resumes this one; 0 means the current revision."""
         following = self.start_revision
         for _, response in self.received:
             if response.compact_revision:
@@ -130,17 +130,17 @@ class Watch:
 
 
 def is_progress(response: WatchResponse) -> bool:
-    """Whether a response only says how far the watch was told everything."""
+    """Return whether a watch response is a progress notification."""
     return not (response.events or response.created or response.canceled)
 
 
 class Change(NamedTuple):
     """
-    A revision.
+    The events committed at one revision.
 
     Attributes:
-        revision: Its number.
-        events: What changed, in order; no event carries the record before it.
+        revision: The revision number.
+        events: The events in order, without ``prev_kv``.
         at: When the first member applied it, if that is known.
     """
 
@@ -151,12 +151,12 @@ class Change(NamedTuple):
 
 class Witness:
     """
-    The history that the cluster ended up with: every change, in order, without a gap.
+    The cluster's authoritative history: every committed change, in order and without gaps.
 
     Attributes:
-        changes: The changes.
-        base: The records that lived before them.
-        base_revision: The revision of those; 1, that of an empty store, when nothing is missing.
+        changes: One change for each revision after ``base_revision``.
+        base: The records that existed at ``base_revision``.
+        base_revision: The starting revision; 1 (the empty store) for a complete history.
     """
 
     def __init__(
@@ -175,18 +175,18 @@ class Witness:
 
     @property
     def revision(self) -> int:
-        """The last revision."""
+        """The last revision that the witness covers."""
         return self.base_revision + len(self.changes)
 
     def change(self, revision: int) -> Change | None:
-        """The change that made a revision, if it is one of these."""
+        """Return the change at a revision, or ``None`` if the witness does not cover it."""
         if self.base_revision < revision <= self.revision:
             return self.changes[revision - self.base_revision - 1]
         return None
 
 
 class History(NamedTuple):
-    """All that was seen."""
+    """All operations and watches that clients recorded during a run."""
 
     operations: Sequence[Operation]
     watches: Sequence[Watch] = ()

@@ -1,8 +1,8 @@
 """
-Checks that leases neither end before their time, nor last long after it.
+Checks that leases expire neither before their TTL nor long after it.
 
-Only the leader's clock knows when a lease was renewed; a client knows that it was between call and answer. So
-it may rely on the TTL from the call on, and must wait for it from the answer on.
+A client knows only that a renewal happened between its request and the response.  The earliest valid expiry
+is therefore measured from the request, and the latest from the response.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ from twistedetcd.testing.checks.timeline import Timeline
 
 class LeaseTerms(NamedTuple):
     """
-    How exactly leases can be held to their time.
+    Timing tolerances for the lease checks.
 
     Attributes:
-        drift: By how much a server's clock may be faster or slower than the recorder's: 0.01 is a hundredth.
-        grace: How many seconds after its TTL a lease may still be there: rounds of expiry, commits, and what
-            a new leader adds.  ``None``: any number.
-        led: From when until when the cluster had one leader, and could commit.
+        drift: Maximum relative drift between a server's clock and the recorder's; 0.01 is 1 %.
+        grace: Seconds that a lease may outlive its TTL, covering the expiry interval, commit latency and a
+            new leader's extension.  ``None`` means no limit.
+        led: The ``(start, end)`` intervals in which the cluster had a single leader and could commit.
     """
 
     drift: float = 0.0
@@ -46,7 +46,7 @@ class LeaseTerms(NamedTuple):
 
 
 class Renewal(NamedTuple):
-    """A grant or an acknowledged renewal: between call and answer a TTL began anew."""
+    """An acknowledged lease grant or keepalive, which restarted the TTL between request and response."""
 
     called_at: float
     returned_at: float
@@ -56,16 +56,16 @@ class Renewal(NamedTuple):
 
 @dataclass
 class _Lease:
-    """What clients did with one lease."""
+    """The recorded grants, renewals and revocations of one lease."""
 
     renewals: list[Renewal] = field(default_factory=list)
-    grants: int = 0  # that may have happened
+    grants: int = 0  # includes grants of unknown outcome
     revoked_at: float = inf  # the first call that may have revoked it
-    last_renewed_at: float = -inf  # when it may have been renewed last; infinite if unknown
+    last_renewed_at: float = -inf  # latest possible renewal time; infinite if unknown
 
 
 class _Attached(NamedTuple):
-    """A record of a lease: from which revision on, and the one that changed it, if any did."""
+    """A key version attached to a lease, with the change that wrote it and the one that replaced it."""
 
     key: bytes
     since: Change
@@ -80,27 +80,27 @@ def check_leases(
     terms: LeaseTerms,
 ) -> Iterator[Violation]:
     """
-    Check leases that were granted, renewed and revoked.
+    Check when leases expired, and that their keys were deleted with them.
 
     Args:
-        operations: All that were recorded.
+        operations: All recorded operations.
         witness: The changes that were committed.
-        timeline: Made of the same operations.
-        ended: The leases that ended by themselves, by revision.
-        terms: How exactly leases can be held to their time.
+        timeline: The timeline built from the same operations.
+        ended: The IDs of expired leases, by the revision of the expiry.
+        terms: Timing tolerances for lease expiry.
     """
     leases = _leases(operations)
     yield from _check_keys(operations, witness, ended, leases)
     for revision, lease in ended.items():
         change = witness.change(revision)
         if lease in leases and change is not None:
-            yield from _kept(leases[lease], change, timeline, terms)
+            yield from _check_early_expiry(leases[lease], change, timeline, terms)
     for operation in operations:
-        yield from _missed(operation, leases, terms)
+        yield from _check_not_found(operation, leases, terms)
     if terms.grace is not None:
         attached = _attached(witness)
         for lease, history in leases.items():
-            yield from _ends(history, attached.get(lease, ()), timeline, terms)
+            yield from _check_late_expiry(history, attached.get(lease, ()), timeline, terms)
 
 
 def _leases(operations: Sequence[Operation]) -> dict[int, _Lease]:
@@ -129,20 +129,24 @@ def _leases(operations: Sequence[Operation]) -> dict[int, _Lease]:
     return dict(leases)
 
 
-def _kept(lease: _Lease, change: Change, timeline: Timeline, terms: LeaseTerms) -> Iterator[Violation]:
-    """Check that a lease that ended by itself had not been renewed for its TTL."""
+def _check_early_expiry(
+    lease: _Lease, change: Change, timeline: Timeline, terms: LeaseTerms
+) -> Iterator[Violation]:
+    """Check that a lease did not expire within one TTL of a renewal."""
     ended_by = timeline.there_by(change.revision) if change.at is None else change.at
     ended_after = timeline.there_after(change.revision) if change.at is None else change.at
     for renewal in lease.renewals:
-        # One that was granted again may have been renewed after this end.
+        # If the ID was granted again, the renewal may belong to the later lease.
         before = renewal.called_at < ended_by if lease.grants < 2 else renewal.returned_at < ended_after
         if before and ended_by < renewal.called_at + renewal.ttl / (1 + terms.drift):
-            text = f"revision {change.revision}, there by {ended_by:g}, ends a lease that was renewed"
+            text = f"lease expired before its TTL, at revision {change.revision} (by time {ended_by:g})"
             yield Violation(Rule.LEASE_KEPT, text, [renewal.operation])
 
 
-def _missed(operation: Operation, leases: Mapping[int, _Lease], terms: LeaseTerms) -> Iterator[Violation]:
-    """Check that no client was told that a lease is gone before its time."""
+def _check_not_found(
+    operation: Operation, leases: Mapping[int, _Lease], terms: LeaseTerms
+) -> Iterator[Violation]:
+    """Check that an operation did not report a lease as missing before its TTL elapsed."""
     request, answer = operation.request, operation.outcome
     gone = 0
     if isinstance(answer, Refused) and answer.text == LeaseNotFoundError.message:
@@ -151,7 +155,7 @@ def _missed(operation: Operation, leases: Mapping[int, _Lease], terms: LeaseTerm
         elif isinstance(request, LeaseRevokeRequest):
             gone = request.ID
     elif isinstance(answer, LeaseKeepAliveResponse | LeaseTimeToLiveResponse) and answer.TTL <= 0:
-        # 0 seconds are left of a lease that is there; -1 says that it is not.
+        # In a TimeToLive response, TTL 0 is a lease that still exists and -1 is a missing one.
         gone = 0 if isinstance(answer, LeaseTimeToLiveResponse) and answer.TTL == 0 else answer.ID
     lease, returned_at = leases.get(gone), operation.returned_at
     if not gone or lease is None or returned_at is None or lease.revoked_at <= returned_at:
@@ -159,13 +163,13 @@ def _missed(operation: Operation, leases: Mapping[int, _Lease], terms: LeaseTerm
     for renewal in lease.renewals:
         until = renewal.called_at + renewal.ttl / (1 + terms.drift)
         if renewal.returned_at < operation.called_at and returned_at < until:
-            text = f"told at {returned_at:g} that a lease is gone which had until {until:g}"
+            text = f"lease was reported missing at time {returned_at:g} but was valid until {until:g}"
             yield Violation(Rule.LEASE_KEPT, text, [renewal.operation, operation])
             return
 
 
 def _attached(witness: Witness) -> dict[int, list[_Attached]]:
-    """All records that had a lease."""
+    """Return every key version that was attached to a lease, by lease ID."""
     beginning = Change(witness.base_revision, ())
     open_since: dict[bytes, tuple[int, Change]] = {
         item.key: (item.lease, beginning) for item in witness.base if item.lease
@@ -183,10 +187,10 @@ def _attached(witness: Witness) -> dict[int, list[_Attached]]:
     return dict(attached)
 
 
-def _ends(
+def _check_late_expiry(
     lease: _Lease, records: Sequence[_Attached], timeline: Timeline, terms: LeaseTerms
 ) -> Iterator[Violation]:
-    """Check that nothing is attached to a lease long after it should have ended."""
+    """Check that no key outlives its lease's TTL by more than the grace period."""
     assert terms.grace is not None
     if not lease.renewals:
         return
@@ -203,7 +207,7 @@ def _ends(
             else:
                 there_until = timeline.there_after(record.until.revision)
             if there_until > deadline:
-                text = f"{record.key!r} was there after {deadline:g}, though its lease should have ended"
+                text = f"key {record.key!r} outlived its lease, which had to expire by time {deadline:g}"
                 yield Violation(Rule.LEASE_ENDS, text, [lease.renewals[-1].operation])
                 return
 
@@ -214,7 +218,7 @@ def _check_keys(
     ended: Mapping[int, int],
     leases: Mapping[int, _Lease],
 ) -> Iterator[Violation]:
-    """Check that all keys of a lease go with it, and that none is attached to it afterwards."""
+    """Check that expiry or revocation deletes all of a lease's keys, and that none is attached later."""
     ends: defaultdict[int, list[tuple[int, Operation | None]]] = defaultdict(list)
     for revision, lease in ended.items():
         ends[lease].append((revision, None))
@@ -233,5 +237,5 @@ def _check_keys(
                 left = record.since.revision <= revision
                 left = left and (record.until is None or record.until.revision > revision)
                 if left or (record.since.revision > revision and not again):
-                    text = f"{record.key!r} is attached to lease {lease:x}, which ended at {revision}"
+                    text = f"{record.key!r} is attached to lease {lease:x}, removed at revision {revision}"
                     yield Violation(Rule.LEASE_KEYS, text, [revoke] if revoke is not None else [])

@@ -1,8 +1,8 @@
 """
-Checks that all requests happened in one order that agrees with real time.
+Checks linearizability: all requests took effect in a single order that agrees with real time.
 
-Revisions make this cheap: an answer says where in the order it belongs, so no order is searched for. What is
-left to find is which writes of unknown outcome are behind the revisions that no answer claims.
+Each response's revision gives its position, so there is no search over orderings.  The only search matches
+writes of unknown outcome to the revisions that no response claims.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from twistedetcd.testing.checks.unwitnessed import check_records
 
 class Order(NamedTuple):
     """
-    The result of the check.
+    The result of the linearizability check.
 
     Attributes:
-        violations: The broken promises.
-        ended: The leases that ended by themselves, by revision; only where nothing else can have happened.
+        violations: The violations found.
+        ended: The IDs of expired leases, for the revisions that only an expiry can explain.
     """
 
     violations: list[Violation]
@@ -38,12 +38,12 @@ class Order(NamedTuple):
 
 def check_order(operations: Sequence[Operation], witness: Witness | None, timeline: Timeline) -> Order:
     """
-    Check all requests about keys.
+    Check that the recorded key-value operations are linearizable.
 
     Args:
-        operations: All that were recorded.
+        operations: All recorded operations.
         witness: The changes that were committed, if they are known.
-        timeline: Made of the same operations.
+        timeline: The timeline built from the same operations.
     """
     witness = witness or Witness(
         [], base_revision=max((operation.revision for operation in operations), default=1)
@@ -52,7 +52,7 @@ def check_order(operations: Sequence[Operation], witness: Witness | None, timeli
 
 
 class _Replay:
-    """The witness's revisions one after the other; at each the answers that belong there."""
+    """A replay of the witness through the model, checking each response at its revision."""
 
     def __init__(self, operations: Sequence[Operation], witness: Witness, timeline: Timeline) -> None:
         self._operations, self._witness, self._timeline = operations, witness, timeline
@@ -87,12 +87,12 @@ class _Replay:
         self._found += self._explain()
         return Order(self._found, self._ended)
 
-    # The order, and the clock.
+    # Real-time order.
 
     def _check_times(self) -> Iterator[Violation]:
         for revision, writes in self._writes.items():
             if len(writes) > 1:
-                yield Violation(Rule.ONE_WRITE, f"revision {revision} was told to several", writes)
+                yield Violation(Rule.ONE_WRITE, f"several writes claim revision {revision}", writes)
         compactions = Highest(
             [
                 (operation.returned_at, operation.request.revision)
@@ -107,24 +107,24 @@ class _Replay:
             if not revision or not is_linearizable(operation.request):
                 continue
             if changed(operation) and revision <= known:
-                text = f"revision {revision} was made when {known} was known already"
+                text = f"write created revision {revision}, but a client had already observed {known}"
                 yield Violation(Rule.REAL_TIME, text, [operation])
             elif revision < known:
-                text = f"revision {revision} was answered when {known} was known already"
+                text = f"response has revision {revision}, but a client had already observed {known}"
                 yield Violation(Rule.FRESH, text, [operation])
             if isinstance(operation.request, RangeRequest) and operation.request.revision > 0:
                 compacted = compactions.before(operation.called_at)
                 if compacted is not None and operation.request.revision < compacted:
-                    yield Violation(Rule.COMPACTED, f"{compacted} was compacted before", [operation])
+                    yield Violation(Rule.COMPACTED, f"read below compact revision {compacted}", [operation])
 
     def _beyond(self, revision: int) -> Iterator[Violation]:
-        end = f"history ends at {self._witness.revision}"
+        end = f"but the history ends at {self._witness.revision}"
         for operation in self._writes[revision]:
             yield Violation(Rule.KEPT, f"revision {revision} was acknowledged, {end}", [operation])
         for operation in self._answers[revision]:
-            yield Violation(Rule.ANSWER, f"revision {revision} was answered, {end}", [operation])
+            yield Violation(Rule.ANSWER, f"revision {revision} was returned, {end}", [operation])
 
-    # The revisions.
+    # Replay against the model.
 
     def _write(self, change: Change) -> None:
         writes = self._writes[change.revision]
@@ -138,7 +138,7 @@ class _Replay:
         self._model.commit(change.events)
 
     def _unclaimed(self, change: Change) -> float:
-        """Note the candidates for a revision; return when the first of them was called, if there is any."""
+        """Record the candidates for an unclaimed revision; return their earliest call time, or ``-inf``."""
         candidates = self._candidates.of(self._model, change)
         lease = ended_lease(self._model, change.events)
         if not lease:
@@ -151,10 +151,10 @@ class _Replay:
     def _acknowledged(self, write: Operation, change: Change) -> None:
         try:
             expected, events = self._model.evaluate(write.request)
-        except CompactedError:  # It also reads what the witness does not know.
+        except CompactedError:  # The write also reads a revision before the witness.
             return
         except EtcdError as error:
-            self._found.append(Violation(Rule.ANSWER, f"done, but the model says: {error}", [write]))
+            self._found.append(Violation(Rule.ANSWER, f"write should have failed with: {error}", [write]))
             return
         if events != list(change.events):
             text = f"revision {change.revision} is {_brief(change.events)}, not {_brief(events)}"
@@ -165,7 +165,7 @@ class _Replay:
     def _answer(self, operation: Operation) -> None:
         returned = operation.returned_at
         if returned is not None and returned < self._begun:
-            text = f"answered at {returned:g}, but a write up to there was called at {self._begun:g}"
+            text = f"response at time {returned:g} reflects a write that started later, at {self._begun:g}"
             self._found.append(Violation(Rule.NOT_AHEAD, text, [operation]))
         if not isinstance(operation.request, KEY_VALUE):
             return
@@ -174,29 +174,31 @@ class _Replay:
         except CompactedError:
             return
         except EtcdError as error:
-            self._found.append(Violation(Rule.ANSWER, f"answered, but the model says: {error}", [operation]))
+            self._found.append(
+                Violation(Rule.ANSWER, f"request should have failed with: {error}", [operation])
+            )
             return
         if events:
-            text = f"changed nothing, but the model says {_brief(events)}"
+            text = f"request changed nothing, but the model expects {_brief(events)}"
             self._found.append(Violation(Rule.ANSWER, text, [operation]))
         else:
             self._compare(operation, expected)
 
     def _compare(self, operation: Operation, expected: Any) -> None:
         actual: Any = operation.outcome
-        expected.header.CopyFrom(actual.header)  # Its revision is the model's, or we would not be here.
+        expected.header.CopyFrom(actual.header)  # The revisions already match by construction.
         if expected != actual:
-            text = f"the model says {_brief([expected])}"
+            text = f"response differs from the model's: {_brief([expected])}"
             self._found.append(Violation(Rule.ANSWER, text, [operation]))
 
     def _explain(self) -> Iterator[Violation]:
-        """Find a request for each revision that no answer claims."""
+        """Find a request for each revision that no response claims."""
         chosen = assign(self._options)
         for revision, candidates in self._options.items():
             if revision not in chosen:
                 change = self._witness.change(revision)
                 assert change is not None
-                text = f"nobody can have made revision {revision}: {_brief(change.events)}"
+                text = f"no recorded request explains revision {revision}: {_brief(change.events)}"
                 records = [candidate.operation for candidate in candidates]
                 yield Violation(Rule.EXPLAINED, text, records)
 

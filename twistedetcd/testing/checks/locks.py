@@ -1,4 +1,4 @@
-"""Checks that of all clients in the line for a lock only the first holds it."""
+"""Checks mutual exclusion: only the first client in a lock's wait queue holds the lock."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from twistedetcd.testing.checks.rules import Rule, Violation
 
 class Holding(NamedTuple):
     """
-    A client that was told, or concluded, that it holds a lock.
+    A client's belief that it holds a lock at some revision.
 
     Attributes:
         line: The common prefix of the keys of all clients that wait for the lock.
         key: The client's own key.
-        revision: That of the answer from which the client concluded it.
-        record: What to show of it.
+        revision: The revision of the response that indicated the acquisition.
+        record: The object to print in a violation report.
     """
 
     line: bytes
@@ -31,7 +31,7 @@ class Holding(NamedTuple):
 
 
 def holdings(operations: Sequence[Operation]) -> list[Holding]:
-    """Return the locks that the Lock service said were held."""
+    """Return a `Holding` for each successful Lock RPC."""
     return [
         Holding(
             operation.request.name + b"/", operation.outcome.key, operation.outcome.header.revision, operation
@@ -42,7 +42,7 @@ def holdings(operations: Sequence[Operation]) -> list[Holding]:
 
 
 class _Place(NamedTuple):
-    """A key's place in a line, as long as it is there."""
+    """A key in a lock's wait queue, with the revisions that created and deleted it."""
 
     created: int
     key: bytes
@@ -51,9 +51,9 @@ class _Place(NamedTuple):
 
 def check_locks(held: Sequence[Holding], witness: Witness) -> Iterator[Violation]:
     """
-    Check that the holder of a lock has, at that revision, the lowest create revision of its line.
+    Check that each lock holder's key has the lowest create revision under the lock's prefix.
 
-    That leaves one holder, unless two were created at once; so it is checked besides that no two hold.
+    Keys created in the same revision would tie, so overlapping holders are checked separately.
     """
     by_line: defaultdict[bytes, list[Holding]] = defaultdict(list)
     for holding in held:
@@ -66,12 +66,12 @@ def check_locks(held: Sequence[Holding], witness: Witness) -> Iterator[Violation
             there = [place for place in places if _is_there(place, holding.revision)]
             own = [place for place in there if place.key == holding.key]
             if not own:
-                text = f"{holding.key!r} is not there at {holding.revision}"
+                text = f"lock holder's key {holding.key!r} does not exist at revision {holding.revision}"
                 yield Violation(Rule.ONE_HOLDER, text, [holding.record])
                 continue
             first = min(there, key=lambda place: place.created)
             if first.created < own[0].created:
-                text = f"{first.key!r} is before {holding.key!r} at {holding.revision}"
+                text = f"{first.key!r} is ahead of lock holder {holding.key!r} at revision {holding.revision}"
                 yield Violation(Rule.ONE_HOLDER, text, [holding.record])
             holders.append((holding.revision, own[0], holding))
         yield from _overlaps(sorted(holders, key=lambda holder: holder[0]))
@@ -82,7 +82,7 @@ def _overlaps(holders: Sequence[tuple[int, _Place, Holding]]) -> Iterator[Violat
     for holder in holders:
         revision, place, holding = holder
         if longest is not None and longest[1] != place and _is_there(longest[1], revision):
-            text = f"{longest[1].key!r} and {place.key!r} both hold at {revision}"
+            text = f"{longest[1].key!r} and {place.key!r} both hold the lock at revision {revision}"
             yield Violation(Rule.ONE_HOLDER, text, [longest[2].record, holding.record])
         longest = max(longest or holder, holder, key=lambda one: one[1].deleted or inf)
 

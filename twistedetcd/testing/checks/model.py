@@ -1,4 +1,4 @@
-"""A model of etcd made of dictionaries, with every record ever written."""
+"""An in-memory reference model of etcd's key-value store that keeps every version of every key."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from twistedetcd.testing.checks.ranges import slice_of
 
 class Model:
     """
-    One store, without members.
+    A reference model of the MVCC store and its leases, without replication.
 
     Attributes:
-        revision: The current one; 1 when nothing was ever written.
-        compact_revision: Below it nothing may be asked for; -1 when nothing was compacted.
+        revision: The current revision; 1 before the first write.
+        compact_revision: The lowest readable revision; -1 before the first compaction.
     """
 
     def __init__(
@@ -35,10 +35,10 @@ class Model:
     ) -> None:
         """
         Args:
-            base: The records that live at ``revision``.
-            revision: The first revision that is known of.
-            strict_leases: Whether only leases that were granted exist.  Otherwise any does: a replay of keys
-                does not know between which revisions a lease was granted.
+            base: The records that exist at ``revision``.
+            revision: The initial revision.
+            strict_leases: Whether a lease must be granted before use.  Disable this to replay key events,
+                which do not show when leases were granted.
         """
         self.revision = revision
         self.compact_revision = -1 if revision == 1 else revision
@@ -53,17 +53,17 @@ class Model:
     # Reading.
 
     def get(self, key: bytes) -> KeyValue | None:
-        """The record of a key, if it lives."""
+        """Return a key's current record, or ``None`` if the key does not exist."""
         records = self._records.get(key)
         return records[-1] if records else None
 
     def at(self, key: bytes, revision: int) -> KeyValue | None:
-        """The record of a key at an earlier revision."""
+        """Return a key's record at a past revision, or ``None`` if the key did not exist."""
         place = bisect_right(self._revisions.get(key, ()), revision)
         return self._records[key][place - 1] if place else None
 
     def scan(self, key: bytes, range_end: bytes, revision: int) -> list[KeyValue]:
-        """The records of a range at a revision, in the order of keys."""
+        """Return the records in a key range at a revision, sorted by key."""
         names = slice_of(self._names, key, range_end) if range_end else [key]
         if revision >= self.revision:
             found = [self.get(name) for name in names]
@@ -72,24 +72,24 @@ class Model:
         return [item for item in found if item is not None]
 
     def has_lease(self, lease: int) -> bool:
-        """Whether there is such a lease."""
+        """Return whether the lease exists; always true without ``strict_leases``."""
         return self._granted is None or lease in self._granted
 
     def keys_of(self, lease: int) -> Collection[bytes]:
-        """The keys that are attached to a lease."""
+        """Return the keys attached to a lease."""
         return self._attached.get(lease, ())
 
     # Requests.
 
     def evaluate(self, request: Message) -> tuple[Message, list[Event]]:
         """
-        Say what a Range, Put, DeleteRange, Txn or LeaseRevoke would do now.
+        Evaluate a Range, Put, DeleteRange, Txn or LeaseRevoke request without changing the model.
 
         Returns:
             The response, whose header has only a revision; and the events of the next revision, if any.
 
         Raises:
-            EtcdError: It would be refused.
+            EtcdError: The server would reject the request.
         """
         attempt = Attempt(self)
         response = attempt.run(request)
@@ -103,13 +103,13 @@ class Model:
 
     def apply(self, request: Message) -> Message:
         """
-        Carry a request out: one of those of `evaluate`, a Compaction or a LeaseGrant.
+        Apply a Compaction, a LeaseGrant, or any request that `evaluate` accepts.
 
         Returns:
             The response, whose header has only a revision.
 
         Raises:
-            EtcdError: It is refused, and nothing was done.
+            EtcdError: The request was rejected and the model is unchanged.
         """
         if isinstance(request, CompactionRequest):
             return self._compact(request.revision)

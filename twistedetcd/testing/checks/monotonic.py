@@ -1,4 +1,4 @@
-"""Checks that revisions never go back for one client."""
+"""Checks that the revisions a client observes never decrease."""
 
 from __future__ import annotations
 
@@ -13,10 +13,9 @@ from twistedetcd.testing.checks.timeline import Highest
 
 def check_monotonic(operations: Sequence[Operation]) -> Iterator[Violation]:
     """
-    Compare what one client was told with what it had been told before it called.
+    Check each response's revision against those that the client had received before the call.
 
-    Linearizable answers are compared with each other; others, from what a member happens to have, only
-    with those of the same member.
+    Linearizable responses are compared across members, and other responses only within the same member.
     """
     views: defaultdict[tuple[str, str | None], list[Operation]] = defaultdict(list)
     for operation in operations:
@@ -28,5 +27,5 @@ def check_monotonic(operations: Sequence[Operation]) -> Iterator[Violation]:
         for operation in view:
             revision, before = operation.revision, highest.before(operation.called_at)
             if before is not None and revision < before:
-                text = f"told of revision {revision} after {before}"
+                text = f"client observed revision {revision} after {before}"
                 yield Violation(Rule.MONOTONIC, text, [operation])

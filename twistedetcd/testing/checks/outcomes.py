@@ -1,4 +1,4 @@
-"""Tells from an error whether a request was not carried out, or may have been."""
+"""Classification of errors as definite (the request had no effect) or indeterminate."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from twistedetcd import errors
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.testing.checks.history import Refused, Unknown
 
-_BEFORE_ANYTHING: tuple[type[EtcdError], ...] = (
-    # Refused by the member that was asked, before it was proposed.
+_DEFINITE_ERRORS: tuple[type[EtcdError], ...] = (
+    # Rejected by the receiving member before being proposed.
     errors.EmptyKeyError,
     errors.ValueProvidedError,
     errors.LeaseProvidedError,
@@ -18,7 +18,7 @@ _BEFORE_ANYTHING: tuple[type[EtcdError], ...] = (
     errors.TooManyRequestsError,
     errors.LeaseTTLTooLargeError,
     errors.InvalidClientAPIVersionError,
-    # Refused while it was applied, on all members alike.
+    # Rejected deterministically at apply time.
     errors.KeyNotFoundError,
     errors.CompactedError,
     errors.FutureRevisionError,
@@ -26,11 +26,11 @@ _BEFORE_ANYTHING: tuple[type[EtcdError], ...] = (
     errors.LeaseExistError,
 )
 
-# Not among them: "database space exceeded", which upstream also says after it has carried the write out; "no
-# leader", "leader changed", "request timed out" and "server stopped", as the proposal may be on its way.
+# Deliberately absent: "database space exceeded", which etcd also returns after applying the write; and "no
+# leader", "leader changed", "request timed out" and "server stopped", where the proposal may be in flight.
 DEFINITE = frozenset(
     [
-        *(error.message for error in _BEFORE_ANYTHING),
+        *(error.message for error in _DEFINITE_ERRORS),
         "etcdserver: permission denied",
         "etcdserver: user name is empty",
         "etcdserver: invalid auth token",
@@ -40,16 +40,16 @@ DEFINITE = frozenset(
         "etcdserver: corrupt cluster",
     ]
 )
-"""The texts that say that nothing was done."""
+"""Error messages that guarantee that the request had no effect."""
 
 
 def outcome(code: Code, text: str) -> Refused | Unknown:
     """
-    Classify an error; whatever is not known to be definite is unknown.
+    Return `Refused` for an error that guarantees the request had no effect, and `Unknown` otherwise.
 
     Args:
         code: The gRPC status.
-        text: Its message, to the letter.
+        text: The exact error message.
     """
     definite = text in DEFINITE or code is Code.UNIMPLEMENTED
     return Refused(code, text) if definite else Unknown(f"{code.name} {text}")

@@ -1,4 +1,4 @@
-"""Which keys are in a range, which of them a Range answers with, and what a Compare says of them."""
+"""Reference implementations of key range matching, Range options and transaction comparisons."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ OPEN_END = b"\0"
 
 
 def inside(name: bytes, key: bytes, range_end: bytes) -> bool:
-    """Whether a key is in a range, as the wire writes ranges."""
+    """Return whether ``name`` is in the range given by etcd's ``key`` and ``range_end`` conventions."""
     if not range_end:
         return name == key
     return key <= name and (range_end == OPEN_END or name < range_end)
 
 
 def slice_of(names: Sequence[bytes], key: bytes, range_end: bytes) -> Sequence[bytes]:
-    """Those of some sorted keys that are in a range."""
+    """Return the slice of the sorted keys ``names`` that falls within a key range."""
     first = bisect_left(names, key)
     if not range_end:
         return names[first : first + 1] if first < len(names) and names[first] == key else ()
@@ -37,11 +37,11 @@ _TARGETS: dict[int, Callable[[KeyValue], bytes | int]] = {
 
 def select(request: RangeRequest, items: Sequence[KeyValue]) -> RangeResponse:
     """
-    Answer a Range.
+    Build a Range response by filtering, sorting and limiting records.
 
     Args:
-        request: Its bounds and its revision count no more.
-        items: What is in the range, in the order of keys.
+        request: The request; the caller has already applied its key range and revision.
+        items: The records in the range, sorted by key.
     """
     count = len(items)
     if request.count_only:
@@ -60,7 +60,7 @@ def select(request: RangeRequest, items: Sequence[KeyValue]) -> RangeResponse:
     if order != RangeRequest.NONE:
         items = sorted(items, key=_TARGETS[target], reverse=order == RangeRequest.DESCEND)
     elif target != RangeRequest.KEY:
-        # Without an order the limit comes first, in the order of keys.
+        # With no sort order, the limit is applied in key order before sorting.
         if limit is not None and not filtered:
             items = items[: limit + 1]
         items = sorted(items, key=_TARGETS[target])
@@ -84,11 +84,11 @@ _ABSENT = KeyValue()
 
 def holds(compare: Compare, items: Sequence[KeyValue]) -> bool:
     """
-    Whether a Compare holds.
+    Return whether a transaction comparison is true for every record in its range.
 
     Args:
-        compare: Its range counts no more.
-        items: What is in it.  Nothing compares as a key of zeros, but never by its value.
+        compare: The comparison; the caller has already applied its key range.
+        items: The records in the range.  If there are none, fields compare as 0 and value comparisons fail.
     """
     if not items:
         if compare.target == Compare.VALUE:

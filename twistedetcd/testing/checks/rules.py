@@ -1,4 +1,4 @@
-"""What a cluster promises its clients, each promise by its name."""
+"""The guarantees that a cluster gives its clients, and the type that reports a violation."""
 
 from __future__ import annotations
 
@@ -8,38 +8,36 @@ from enum import Enum
 
 
 class Rule(Enum):
-    """The promises.  The value says what holds."""
+    """A client-visible guarantee; each value states the guarantee in words."""
 
-    # Keys and their order.
+    # Key-value operations.
     ONE_WRITE = "a revision is the effect of one write"
-    KEPT = "an acknowledged write is in the history at the revision of its answer, with just its effect"
-    EXPLAINED = "every revision is the effect of one request, made once at most, or the end of a lease"
-    REAL_TIME = "a write comes after all that was known before it was called"
-    FRESH = "a linearizable answer is as new as anything known before it was asked for"
-    NOT_AHEAD = "an answer shows no revision whose write had not been called yet"
-    ANSWER = "an answer is what the model says at its revision"
-    COMPACTED = "what was compacted before a linearizable read was called is refused to it"
-    MONOTONIC = (
-        "revisions never go back for one client: all linearizable answers, and all of one member's others"
-    )
+    KEPT = "an acknowledged write is in the history at the revision of its response, with exactly its effect"
+    EXPLAINED = "every revision is the effect of one request, applied at most once, or of a lease expiry"
+    REAL_TIME = "a write is ordered after every revision observed before it started"
+    FRESH = "a linearizable response is at least as recent as any revision observed before the request"
+    NOT_AHEAD = "a response never reflects a write that has not started yet"
+    ANSWER = "a response matches the reference model at its revision"
+    COMPACTED = "a linearizable read of an already compacted revision fails"
+    MONOTONIC = "a client's revisions never decrease (per member, for non-linearizable responses)"
 
     # Watches.
-    ORDERED = "events come in the order of their revisions"
-    UNIQUE = "no event comes twice"
-    RELIABLE = "no event is left out"
-    ATOMIC = "the events of one revision come together"
-    RESUMABLE = "a watch that goes on for another begins right behind what that one was told"
-    BOOKMARKABLE = "a progress revision promises that everything up to it was told"
-    TRUE_EVENTS = "an event happened just so, and was asked for"
-    CREATED_FIRST = "a watch is told first that it was created"
-    ENDED = "nothing is told to a watch after it was told that it is cancelled or compacted away"
-    COMPACTED_WATCH = "only a watch that needs what was compacted is told so"
+    ORDERED = "watch events are delivered in revision order"
+    UNIQUE = "no watch event is delivered twice"
+    RELIABLE = "no watch event is skipped"
+    ATOMIC = "the events of one revision are delivered together"
+    RESUMABLE = "a resumed watch starts immediately after the last revision delivered"
+    BOOKMARKABLE = "a progress notification means that all events up to its revision were delivered"
+    TRUE_EVENTS = "every event matches a committed change and the watch request"
+    CREATED_FIRST = "a watch's first response confirms its creation"
+    ENDED = "a watch receives nothing after it is cancelled or compacted"
+    COMPACTED_WATCH = "a watch fails as compacted only if it needs a compacted revision"
 
     # Leases and locks.
-    LEASE_KEPT = "a lease lives for its TTL from its last acknowledged renewal on, unless it is revoked"
-    LEASE_ENDS = "a lease that nobody renews is gone soon after its TTL while somebody leads"
-    LEASE_KEYS = "with a lease all its keys go, and none is attached to it afterwards"
-    ONE_HOLDER = "a lock has one holder, who is first in its line"
+    LEASE_KEPT = "a lease lives for its TTL after its last acknowledged renewal, unless it is revoked"
+    LEASE_ENDS = "an unrenewed lease expires soon after its TTL while the cluster has a leader"
+    LEASE_KEYS = "removing a lease deletes all its keys, and no key is attached to it afterwards"
+    ONE_HOLDER = "a lock has a single holder, the first in its wait queue"
 
     # Members.
     DURABLE = "every acknowledged write is in the history of every member that is up to date"
@@ -50,11 +48,11 @@ class Rule(Enum):
 @dataclass(frozen=True)
 class Violation:
     """
-    A promise was broken.
+    A violation of a guarantee, found in a history.
 
     Attributes:
-        rule: The promise.
-        text: What happened.
+        rule: The violated guarantee.
+        text: A description of the violation.
         records: The operations or watches concerned, for a transcript.
     """
 

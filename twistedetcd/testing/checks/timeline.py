@@ -1,4 +1,4 @@
-"""When revisions were there, as far as clients could know."""
+"""Bounds on when each revision was committed, derived from client observations."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from twistedetcd.testing.checks.history import History
 
 
 class Highest:
-    """The highest of some numbers that were set before a time."""
+    """The running maximum of a series of timestamped numbers."""
 
     def __init__(self, numbers: Sequence[tuple[float, int]]) -> None:
         ordered = sorted(numbers)
@@ -20,55 +20,55 @@ class Highest:
         self._until = list(accumulate((number for _, number in ordered), max))
 
     def before(self, at: float) -> int | None:
-        """The highest set before a time, if any was."""
+        """Return the maximum recorded strictly before time ``at``, or ``None``."""
         place = bisect_left(self._times, at)
         return self._until[place - 1] if place else None
 
     def upto(self, at: float) -> int | None:
-        """The highest set before a time, or at it."""
+        """Return the maximum recorded at or before time ``at``, or ``None``."""
         place = bisect_right(self._times, at)
         return self._until[place - 1] if place else None
 
     def reached(self, number: int) -> float:
-        """When it was reached; infinite if never."""
+        """Return the time at which the maximum first reached ``number``; infinity if it never did."""
         place = bisect_left(self._until, number)
         return self._times[place] if place < len(self._times) else inf
 
 
 class Timeline:
     """
-    Bounds on the times of revisions.
+    Lower and upper bounds on the commit time of each revision.
 
-    A client that is told of a revision, by whichever member, knows that it is committed.
+    A revision is known to be committed once any member has returned it to a client.
     """
 
     def __init__(self, history: History) -> None:
-        told: list[tuple[float, int]] = []
+        observed: list[tuple[float, int]] = []
         missed: list[tuple[int, float]] = []
         for operation in history.operations:
             revision = operation.revision
             if revision and operation.returned_at is not None:
-                told.append((operation.returned_at, revision))
+                observed.append((operation.returned_at, revision))
                 if is_linearizable(operation.request):
                     missed.append((revision, operation.called_at))
         for watch in history.watches:
             for at, response in watch.received:
                 last = response.events[-1].kv.mod_revision if response.events else 0
-                told.append((at, max(response.header.revision, last)))
-        self._told = Highest(told)
+                observed.append((at, max(response.header.revision, last)))
+        self._observed = Highest(observed)
         missed.sort()
         self._missed_revisions = [revision for revision, _ in missed]
         self._missed_until = list(accumulate((at for _, at in missed), max))
 
     def known(self, at: float) -> int:
-        """The highest revision that any client was told of before a time; 0 for none."""
-        return self._told.before(at) or 0
+        """Return the highest revision that any client observed before time ``at``, or 0."""
+        return self._observed.before(at) or 0
 
     def there_by(self, revision: int) -> float:
-        """When a revision was there at the latest: when a client was first told of it, or of a later one."""
-        return self._told.reached(revision)
+        """Return a revision's latest possible commit time: when it or a later one was first observed."""
+        return self._observed.reached(revision)
 
     def there_after(self, revision: int) -> float:
-        """When it was not there yet: the last call of a linearizable request answered with an earlier one."""
+        """Return a revision's earliest possible commit time: the last linearizable call that missed it."""
         place = bisect_left(self._missed_revisions, revision)
         return self._missed_until[place - 1] if place else -inf

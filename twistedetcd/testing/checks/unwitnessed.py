@@ -1,4 +1,4 @@
-"""Checks the answers against each other, where there is no witness."""
+"""Checks that responses agree with each other where the committed history is unavailable."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from twistedetcd.testing.checks.rules import Rule, Violation
 
 def check_records(operations: Sequence[Operation]) -> Iterator[Violation]:
     """
-    Compare the answers with each other.
+    Check that reads agree with each other and are not older than acknowledged writes.
 
     Args:
-        operations: Those whose revisions are not in the witness.
+        operations: The operations whose revisions the witness does not cover.
     """
     yield from _same_records(operations)
     written: dict[bytes, list[int]] = {}
@@ -34,12 +34,12 @@ def check_records(operations: Sequence[Operation]) -> Iterator[Violation]:
             place = bisect_right(writes, answer.header.revision)
             for item in answer.kvs:
                 if place and item.mod_revision < writes[place - 1]:
-                    text = f"{item.key!r} of revision {item.mod_revision} was read after {writes[place - 1]}"
+                    text = f"stale read of {item.key!r}: revision {item.mod_revision} < {writes[place - 1]}"
                     yield Violation(Rule.ANSWER, text, [operation])
 
 
 def _same_records(operations: Sequence[Operation]) -> Iterator[Violation]:
-    """A key has one record at a revision, except within a transaction."""
+    """Check that all Puts and Ranges agree on a key's record at each mod revision."""
     known: dict[tuple[bytes, int], tuple[KeyValue, Operation]] = {}
     for operation in operations:
         request, answer = operation.request, operation.outcome
@@ -58,7 +58,7 @@ def _compare(
 ) -> Iterator[Violation]:
     place = item.key, item.mod_revision
     before, other = known.setdefault(place, (item, operation))
-    if not before.version:  # of a put, whose answer tells no more than this
+    if not before.version:  # from a Put, which reveals only the value
         known[place] = item, operation
         same = before.value == item.value
     else:

@@ -1,4 +1,4 @@
-"""The events that watches must get."""
+"""The expected events of each watch, derived from the committed history."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from twistedetcd.testing.checks.ranges import inside
 
 class Wanted(NamedTuple):
     """
-    An event that watches must get.
+    An event that matching watches must receive.
 
     Attributes:
-        event: The event, without the record before.
-        previous: The record before its revision, if there was one, and the event is not of a creation.
-        superseded: Whether its revision changes the key again: a compaction to there removes such a record.
+        event: The event, without ``prev_kv``.
+        previous: The expected ``prev_kv``; ``None`` if the event creates the key.
+        superseded: Whether the same revision changes the key again, so that compaction may drop this event.
     """
 
     event: Event
@@ -30,7 +30,7 @@ class Wanted(NamedTuple):
 
 
 def wanted_events(witness: Witness) -> list[Wanted]:
-    """Return all changes as the events that watches must get."""
+    """Return the expected watch events for every change in the witness."""
     live = {item.key: item for item in witness.base}
     result = []
     for change in witness.changes:
@@ -48,7 +48,7 @@ def wanted_events(witness: Witness) -> list[Wanted]:
 
 
 class Everything:
-    """All events, and those that each watch wants, kept as many watches want the same."""
+    """A cache of expected watch events, keyed by key range and filters."""
 
     def __init__(self, witness: Witness | None) -> None:
         self._witness = witness
@@ -56,13 +56,13 @@ class Everything:
         self._selected: dict[tuple[bytes, bytes, frozenset[int]], list[Wanted]] = {}
 
     def of(self, request: WatchCreateRequest) -> list[Wanted]:
-        """All that a watch wants, from the first revision on."""
+        """Return all events that match a watch request, ignoring its start revision."""
         key, range_end, filters = request.key or b"\0", request.range_end, frozenset(request.filters)
         selected = self._selected.get((key, range_end, filters))
         if selected is None:
             if self._events is None:
                 self._events = wanted_events(self._witness) if self._witness is not None else []
-            # By the number of the event's type.
+            # Indexed by event type.
             unwanted = [each in filters for each in (WatchCreateRequest.NOPUT, WatchCreateRequest.NODELETE)]
             selected = self._selected[key, range_end, filters] = [
                 wanted
