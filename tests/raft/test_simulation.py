@@ -94,5 +94,5 @@ class ReplayTests(SynchronousTestCase):
         with contextlib.redirect_stdout(out):
             self.assertEqual(0, main(["--seed", "1", "--steps", "50"]))
             self.assertEqual(0, main(["--seeds", "1..2", "--steps", "50"]))
-        self.assertIn("seed 1, step 51: all promises were kept", out.getvalue())
+        self.assertIn("seed 1, step 51: no invariant was violated", out.getvalue())
         self.assertIn("2 seeds of 50 steps", out.getvalue())

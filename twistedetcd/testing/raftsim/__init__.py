@@ -1,14 +1,14 @@
 """
-raftsim: clusters of pure raft members on a network and on disks that lie, all from one seed.
+Deterministic simulation of the Raft core with an unreliable network and crashing disks.
 
-``simulation.py`` throws the dice, ``actions.py`` says what may happen, and after every call into a member
-``watch.py`` and ``history.py`` check what raft promises (``rules.py``).  A failure names its seed, and the
-seed replays it: ``python -m twistedetcd.testing.raftsim --seed N``.
+``simulation`` draws random steps from ``actions``, weighted by a ``profile``.  After every call into a
+member, ``watch`` and ``history`` check the invariants in ``rules``.  A failure prints its seed; replay it
+with ``python -m twistedetcd.testing.raftsim --seed N``.
 
-Yours to change: an action with its weight, a profile, a counter.
-With care: the members' duties (``syncmember.py``, ``asyncmember.py``): exactly the order that raft asks
-for and no more, or the simulation is tamer than the world.
-Never: a clock, a random number that is not drawn from the seed, the iteration order of a set.
-Inside, imports point down: __main__; simulation; actions; scenes, changes; cluster; syncmember, asyncmember;
+A run depends only on its seed: no code here may use a clock, unseeded randomness or set iteration order.  The
+drivers (``syncmember``, ``asyncmember``) enforce only the ordering that Raft requires, because a stricter
+order would hide real interleavings.
+
+Import order, top first: __main__; simulation; actions; scenes, changes; cluster; syncmember, asyncmember;
 member; application, watch; vouching, leading; world; network, disk, history; profile; transcript; rules.
 """

@@ -1,4 +1,4 @@
-"""``python -m twistedetcd.testing.raftsim``: many seeds, or one of them once more."""
+"""``python -m twistedetcd.testing.raftsim``: run a range of seeds, or replay one."""
 
 from __future__ import annotations
 
@@ -12,26 +12,24 @@ from twistedetcd.testing.raftsim.simulation import STEPS, run
 from twistedetcd.testing.raftsim.world import COUNTERS
 
 PROGRESS_SEEDS = 100
-"""A line of progress after so many seeds."""
+"""Number of seeds between progress lines."""
 
 FAILURES_MAX = 10
-"""So many failures are enough to stop."""
+"""Number of failed seeds after which the run stops."""
 
 
 def parser() -> argparse.ArgumentParser:
-    """The options."""
+    """Return the command-line parser."""
     options = argparse.ArgumentParser(
         prog="python -m twistedetcd.testing.raftsim",
-        description="Simulate clusters of raft members, and check what raft promises after every call.  "
-        "The exit status is 1 if a promise was broken.",
+        description="Simulate Raft clusters and check Raft's invariants after every call.  "
+        "The exit status is 1 if an invariant was violated.",
     )
     which = options.add_mutually_exclusive_group(required=True)
-    which.add_argument("--seed", type=int, help="run this seed, and show how it ended")
-    which.add_argument("--seeds", type=_range, metavar="A..B", help="run these seeds, both ends included")
-    options.add_argument("--steps", type=int, default=STEPS, help=f"of each seed ({STEPS})")
-    options.add_argument(
-        "--transcript", action="store_true", help="show everything that happened, not the end"
-    )
+    which.add_argument("--seed", type=int, help="run one seed and print the end of its transcript")
+    which.add_argument("--seeds", type=_range, metavar="A..B", help="run an inclusive range of seeds")
+    options.add_argument("--steps", type=int, default=STEPS, help=f"steps per seed (default: {STEPS})")
+    options.add_argument("--transcript", action="store_true", help="with --seed, print the full transcript")
     return options
 
 
@@ -51,7 +49,7 @@ def replay(seed: int, steps: int, *, everything: bool) -> int:
 
 
 def run_all(seeds: range, steps: int) -> int:
-    """Run many seeds, and print progress and what they reached; return the exit status."""
+    """Run a range of seeds, print progress and coverage counters, and return the exit status."""
     coverage, failures, started = Counter[str](), 0, time.monotonic()
     count = 0
     for count, seed in enumerate(seeds, 1):
@@ -62,7 +60,7 @@ def run_all(seeds: range, steps: int) -> int:
             print(run(seed, steps, transcript=True).describe(), flush=True)
             print(f"again: python -m twistedetcd.testing.raftsim --seed {seed} --steps {steps}", flush=True)
             if failures == FAILURES_MAX:
-                print("enough failures: stopped", flush=True)
+                print(f"stopped after {FAILURES_MAX} failed seeds", flush=True)
                 break
         if count % PROGRESS_SEEDS == 0:
             print(f"{count} seeds, {time.monotonic() - started:.0f} s, {failures} failed", flush=True)
@@ -73,7 +71,7 @@ def run_all(seeds: range, steps: int) -> int:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Do what the command line asks for; return the exit status."""
+    """Run the simulations selected on the command line and return the exit status."""
     options = parser().parse_args(arguments)
     if options.seed is not None:
         return replay(options.seed, options.steps, everything=options.transcript)

@@ -1,4 +1,4 @@
-"""What may happen in a step.  Each action throws its own dice, with a bias towards trouble."""
+"""The actions that a simulation step can take; each makes random choices biased towards failures."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from twistedetcd.testing.raftsim.scenes import depose, tug
 
 
 def deliver(cluster: Cluster) -> None:
-    """Deliver a few messages."""
+    """Deliver up to four in-flight messages."""
     for _ in range(cluster.random.randint(1, 4)):
         message = cluster.world.network.take()
         if message is not None:
@@ -20,7 +20,7 @@ def deliver(cluster: Cluster) -> None:
 
 
 def work(cluster: Cluster) -> None:
-    """Have a member do one part of its duties."""
+    """Let a random member perform one step of its pending Ready processing."""
     busy = [member for member in cluster.up() if member.has_work()]
     if busy:
         cluster.random.choice(busy).work()
@@ -35,18 +35,18 @@ def tick(cluster: Cluster) -> None:
 
 
 def hurry(cluster: Cluster) -> None:
-    """The clocks of one or two members run ahead: they may campaign, both at once."""
+    """Tick one or two members through an election timeout or two, so that they may campaign at once."""
     ticks = cluster.random.randint(1, 2) * cluster.profile.raft["election_ticks"]
     for _ in range(cluster.random.choice((1, 1, 2))):
-        member = _anybody(cluster)
+        member = _random_member(cluster)
         for _ in range(ticks if member is not None else 0):
             if member is not None:
                 member.tick()
 
 
 def propose(cluster: Cluster) -> None:
-    """A batch of proposals, mostly to the leader; others forward it."""
-    member = _leader_or_anybody(cluster, 0.7)
+    """Propose a batch of entries, usually on the leader and otherwise on a member that must forward it."""
+    member = _leader_or_random(cluster, 0.7)
     if member is None:
         return
     random = cluster.random
@@ -59,10 +59,10 @@ def propose(cluster: Cluster) -> None:
 
 
 def read(cluster: Cluster) -> None:
-    """Ask any member, or all that believe to lead, for a read; a name is never used twice."""
+    """Send a ReadIndex request with a unique context to one member, or to each of several leaders."""
     believers = [member for member in cluster.up() if member.leads]
-    # Of several members that believe to lead all but one are wrong.
-    asked = believers if len(believers) > 1 else [_leader_or_anybody(cluster, 0.3)]
+    # If several members consider themselves leader, all but one are stale.
+    asked = believers if len(believers) > 1 else [_leader_or_random(cluster, 0.3)]
     for member in asked:
         if member is not None:
             cluster.ask(member, cluster.name("r"))
@@ -70,7 +70,7 @@ def read(cluster: Cluster) -> None:
 
 def transfer(cluster: Cluster) -> None:
     """Ask a member for a leadership transfer."""
-    member = _leader_or_anybody(cluster, 0.7)
+    member = _leader_or_random(cluster, 0.7)
     if member is not None:
         target = cluster.random.choice(list(cluster.members))
         member.note("asks for a transfer to {}", target)
@@ -79,16 +79,16 @@ def transfer(cluster: Cluster) -> None:
 
 
 def forget(cluster: Cluster) -> None:
-    """A member forgets its leader."""
-    member = _anybody(cluster)
+    """Make a random member forget its leader."""
+    member = _random_member(cluster)
     if member is not None:
         member.call(RawNode.forget_leader)
 
 
 def campaign(cluster: Cluster) -> None:
-    """One to three members campaign at once."""
+    """Make one to three random members campaign at once."""
     for _ in range(cluster.random.choice((1, 1, 2, 3))):
-        member = _anybody(cluster)
+        member = _random_member(cluster)
         if member is not None:
             member.call(RawNode.campaign)
             cluster.settle(member)
@@ -103,14 +103,14 @@ def unreachable(cluster: Cluster) -> None:
 
 
 def compact(cluster: Cluster) -> None:
-    """A member makes a snapshot and drops its log."""
-    member = _anybody(cluster)
+    """Make a random member take a snapshot and compact its log."""
+    member = _random_member(cluster)
     if member is not None:
         member.compact(cluster.random.choice((0, 0, 2, 10)))
 
 
 def crash(cluster: Cluster) -> None:
-    """A member crashes, preferably in the middle of its duties; sometimes all do."""
+    """Crash one member, preferably while it processes a Ready, or occasionally all members."""
     random = cluster.random
     victims = cluster.up()
     if not victims:
@@ -126,21 +126,21 @@ def crash(cluster: Cluster) -> None:
 
 
 def restart(cluster: Cluster) -> None:
-    """A member that is down starts."""
+    """Restart a random crashed member."""
     down = cluster.down()
     if down:
         cluster.random.choice(down).start()
 
 
 def stall(cluster: Cluster) -> None:
-    """A disk takes nothing for a while, or its answers are late; or it works again."""
-    member = cluster.leader() if cluster.random.random() < 0.3 else _anybody(cluster)
+    """Toggle a disk stall, or the withholding of storage responses, on one member."""
+    member = cluster.leader() if cluster.random.random() < 0.3 else _random_member(cluster)
     if member is not None:
         if cluster.random.random() < 0.7:
             member.stalled = not member.stalled
         else:
             member.deaf = not member.deaf
-        member.note("has a disk that stalls: {}, and is deaf to it: {}", member.stalled, member.deaf)
+        member.note("disk stalled: {}, storage responses withheld: {}", member.stalled, member.deaf)
 
 
 def partition(cluster: Cluster) -> None:
@@ -162,12 +162,12 @@ def partition(cluster: Cluster) -> None:
 
 
 def heal(cluster: Cluster) -> None:
-    """Every link works again."""
+    """Restore all network links."""
     cluster.world.network.heal()
 
 
 def calm(cluster: Cluster) -> None:
-    """For a while nothing goes wrong, so that there is something to break afterwards."""
+    """Run a few fault-free rounds, so that the cluster makes progress before the next fault."""
     random = cluster.random
     if random.random() < 0.7:
         cluster.world.network.heal()
@@ -205,11 +205,11 @@ ACTIONS: Mapping[str, Callable[[Cluster], None]] = {
 }
 
 
-def _anybody(cluster: Cluster) -> Member | None:
+def _random_member(cluster: Cluster) -> Member | None:
     up = cluster.up()
     return cluster.random.choice(up) if up else None
 
 
-def _leader_or_anybody(cluster: Cluster, chance: float) -> Member | None:
+def _leader_or_random(cluster: Cluster, chance: float) -> Member | None:
     leader = cluster.leader()
-    return leader if leader is not None and cluster.random.random() < chance else _anybody(cluster)
+    return leader if leader is not None and cluster.random.random() < chance else _random_member(cluster)

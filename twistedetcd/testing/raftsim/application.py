@@ -1,4 +1,4 @@
-"""The state that a member applies entries to: only its index; each entry is compared with the history."""
+"""A simulated state machine that tracks its applied index and checks entries against the history."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from twistedetcd.testing.raftsim.world import World
 
 class Application:
     """
-    One member's state.  It outlives crashes, up to a place that each start draws anew.
+    One member's state machine.  After a crash it recovers to a randomly chosen applied index.
 
     Attributes:
-        applied: The last index it holds.
+        applied: The index of the last applied entry.
     """
 
     def __init__(self, id: int, world: World, disk: Disk) -> None:
@@ -28,11 +28,10 @@ class Application:
 
     def start(self) -> ConfState:
         """
-        Go back to what survived: as in etcd to the snapshot, so that everything after it is applied once
-        more, or to a later place.
+        Recover to the last snapshot, as etcd does, or to a random later index that was already applied.
 
         Returns:
-            The configuration there.
+            The configuration at the recovered index.
         """
         history, random = self._world.history, self._world.random
         low = self._disk.durable.snapshot().index
@@ -43,11 +42,11 @@ class Application:
         return history.configuration_at(self.applied) if self.applied else ConfState()
 
     def begin(self, entry: Entry) -> bool:
-        """Check an entry that is to be applied; ``False`` if a snapshot has brought it meanwhile."""
+        """Check an entry before it is applied; return ``False`` if a snapshot already covers it."""
         if entry.index <= self.applied:
             return False
         kept = entry.index == self.applied + 1
-        text = "{} applies {} after {}"
+        text = "member {} applied index {} directly after index {}"
         require(kept, Rule.STATE_MACHINE_SAFETY, text, self._id, entry.index, self.applied)
         self._world.history.applies(self._id, entry)
         return True
@@ -57,7 +56,7 @@ class Application:
         self.applied, self._applied_max = index, max(self._applied_max, index)
 
     def configured(self, index: int, configuration: ConfState) -> None:
-        """Check the configuration after a change of membership was put in force."""
+        """Check the configuration that results from a membership change, and update the coverage counters."""
         before = self._world.history.configured(self._id, index, configuration)
         if before is not None:
             coverage = self._world.coverage
@@ -67,9 +66,9 @@ class Application:
             coverage["joint configurations left"] += joint == (True, False)
 
     def install(self, snapshot: Snapshot) -> None:
-        """Take the state of a snapshot that is saved."""
+        """Restore the state machine from a persisted snapshot."""
         self._world.coverage["snapshots installed"] += 1
-        text = "{} installs {!r} at {}, having applied {}"
+        text = "member {} installed snapshot {!r} at index {} with applied index {}"
         kept = snapshot.data == snapshot_data(snapshot.index) and snapshot.index > self.applied
         fields = (self._id, snapshot.data, snapshot.index, self.applied)
         require(kept, Rule.STATE_MACHINE_SAFETY, text, *fields)
@@ -77,14 +76,14 @@ class Application:
 
     def compact(self, kept: int, heard: int) -> bool:
         """
-        Make a snapshot of the state, and drop the log before it.
+        Snapshot the state machine and compact the log.
 
         Args:
-            kept: How many entries to keep, for members that are a little behind.
-            heard: The applied index that raft was told: it may still read what comes after.
+            kept: Number of entries to retain for slow followers.
+            heard: The applied index reported to Raft, which may still read later entries.
 
         Returns:
-            Whether there is a new one.
+            Whether a new snapshot was created.
         """
         history = self._world.history
         index = min(self.applied, self._disk.state.commit)
@@ -95,8 +94,9 @@ class Application:
 
 def decide(raft: Raft, entry: Entry, refused: Callable[[ConfChangeError], None]) -> ConfChange | ConfChangeV2:
     """
-    The change an entry asks for, or one of nothing if the configuration does not allow it: all members decide
-    alike, as all are at the same configuration when they apply it.
+    Return the entry's configuration change, or a no-op if it is invalid in the current configuration.
+
+    The result is deterministic, because all members apply the entry under the same configuration.
     """
     change = decode_change(entry)
     tracker = raft.tracker

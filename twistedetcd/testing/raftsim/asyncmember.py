@@ -14,10 +14,10 @@ from twistedetcd.testing.raftsim.world import World
 
 class AsyncMember(Member):
     """
-    Two threads, each in order, neither waiting for the other; messages leave at once.
+    A member with independent FIFO append and apply threads, which sends Ready messages immediately.
 
-    The append thread may write much and sync once; the answers that wait for a write leave after its sync,
-    those to the member itself in order, but as late as it may be.
+    The append thread may batch several writes into one sync, and releases their responses after that sync.
+    Responses to the member itself stay in order but may be delayed arbitrarily.
     """
 
     def __init__(self, id: int, world: World) -> None:
@@ -26,21 +26,21 @@ class AsyncMember(Member):
         self._written: deque[Message] = deque()
         self._to_apply: deque[Message] = deque()
         self._saved: deque[Message] = deque()
-        """Answers of the append thread, on their way back."""
+        """Responses from the append thread that Raft has not yet received."""
         self._done: deque[Message] = deque()
-        """Answers of the apply thread."""
+        """Responses from the apply thread that Raft has not yet received."""
 
     def has_work(self) -> bool:
-        """See `Member`."""
+        """See `Member.has_work`."""
         return self.node is not None and bool(self._parts(self.node))
 
     def forget_work(self) -> None:
-        """See `Member`."""
+        """See `Member.forget_work`."""
         for queue in (self._to_append, self._written, self._to_apply, self._saved, self._done):
             queue.clear()
 
     def work(self) -> None:
-        """See `Member`."""
+        """See `Member.work`."""
         node = self.node
         assert node is not None
         self._world.random.choice(self._parts(node))()
@@ -93,7 +93,7 @@ class AsyncMember(Member):
         self._done.extend(message.responses)
 
     def apply_all(self) -> None:
-        """See `Member`."""
+        """See `Member.apply_all`."""
         while self._to_apply:
             self._apply_next()
 

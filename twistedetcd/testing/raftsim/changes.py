@@ -1,4 +1,4 @@
-"""Changes of membership: sensible ones mostly, some that must be refused, some while others are under way."""
+"""Random membership changes: mostly valid, but some invalid or concurrent with another change."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _UPDATE, _LEARN = ConfChangeType.UPDATE_NODE, ConfChangeType.ADD_LEARNER_NODE
 
 
 def change(cluster: Cluster) -> None:
-    """Have a member propose one change, or two in one message."""
+    """Make a member propose one configuration change, or two in one message."""
     random = cluster.random
     leader = cluster.leader()
     up = cluster.up()
@@ -42,11 +42,11 @@ def _draw(cluster: Cluster) -> ConfChange | ConfChangeV2:
     random, configuration = cluster.random, cluster.configuration
     if configuration.voters_outgoing and random.random() < 0.8:
         return ConfChangeV2()
-    dice = random.random()
-    if dice < 0.3:
+    roll = random.random()
+    if roll < 0.3:
         kind, id = _single(cluster)
         return ConfChange(0, kind, id)
-    if dice < 0.5:
+    if roll < 0.5:
         return ConfChangeV2(changes=(_single(cluster),))
     singles = {single.node_id: single for single in [_single(cluster) for _ in range(random.randint(1, 3))]}
     transition = random.choice(list(ConfChangeTransition))
@@ -55,16 +55,16 @@ def _draw(cluster: Cluster) -> ConfChange | ConfChangeV2:
 
 def _single(cluster: Cluster) -> ConfChangeSingle:
     random, (voters, learners, *_) = cluster.random, cluster.configuration
-    dice = random.random()
-    if dice < 0.35 and len(cluster.members) < IDS_MAX and len(voters) + len(learners) < MEMBERS_MAX:
+    roll = random.random()
+    if roll < 0.35 and len(cluster.members) < IDS_MAX and len(voters) + len(learners) < MEMBERS_MAX:
         return ConfChangeSingle(random.choice((_ADD, _LEARN)), cluster.join())
-    if dice < 0.5 and learners:
+    if roll < 0.5 and learners:
         return ConfChangeSingle(_ADD, random.choice(learners))
-    if dice < 0.75 and len(voters) > 1:
+    if roll < 0.75 and len(voters) > 1:
         return ConfChangeSingle(random.choice((_REMOVE, _REMOVE, _LEARN)), random.choice(voters))
-    if dice < 0.8 and learners:
+    if roll < 0.8 and learners:
         return ConfChangeSingle(_REMOVE, random.choice(learners))
-    # Anything: a removed member comes back, the last voter goes, nothing changes.
+    # An arbitrary change, which may re-add a removed member, remove the last voter or do nothing.
     return ConfChangeSingle(
         random.choice((_ADD, _LEARN, _UPDATE, _REMOVE)), random.choice(list(cluster.members))
     )

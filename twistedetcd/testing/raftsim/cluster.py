@@ -1,4 +1,4 @@
-"""The members of a simulation, and messages between them."""
+"""The members of a Raft simulation, and message delivery between them."""
 
 from __future__ import annotations
 
@@ -24,23 +24,25 @@ from twistedetcd.testing.raftsim.transcript import Transcript
 from twistedetcd.testing.raftsim.world import World
 
 IDS_MAX = 9
-"""Ids that there ever are; at most seven of them are members at a time."""
+"""Maximum number of member IDs in a run; at most seven are in the configuration at once."""
 
 MEMBERS_MAX = 7
 
 _DELIVERIES_MAX = 300
-"""In one quiet round."""
+"""Maximum messages delivered in one fault-free round."""
 
 _NOTICES = (MessageType.UNREACHABLE, MessageType.SNAP_STATUS)
 
 
 class Cluster:
     """
+    A simulated Raft cluster.
+
     Attributes:
-        random: The one source of chance.
-        profile: What kind of trouble there is.
-        world: What the members share.
-        members: All that ever were, by id; some are down.
+        random: The run's only source of randomness.
+        profile: The run's settings and fault rates.
+        world: The state shared by all members.
+        members: Every member by ID, including crashed and removed ones.
     """
 
     def __init__(self, random: Random, profile: Profile, transcript: Transcript | None) -> None:
@@ -70,7 +72,7 @@ class Cluster:
         return id
 
     def name(self, kind: str) -> bytes:
-        """A name that nothing had before, for a proposal or a read."""
+        """Return a unique payload for a proposal or a read context."""
         self._named += 1
         return b"%s%d" % (kind.encode(), self._named)
 
@@ -80,20 +82,20 @@ class Cluster:
         return self.world.history.configuration_at(self.world.history.committed)
 
     def up(self) -> list[Member]:
-        """Members whose processes run."""
+        """Return the running members."""
         return [member for member in self.members.values() if member.node is not None]
 
     def down(self) -> list[Member]:
-        """Members that crashed."""
+        """Return the crashed members."""
         return [member for member in self.members.values() if member.node is None]
 
     def leader(self) -> Member | None:
-        """The leader of the newest term, among members that run."""
+        """Return the running leader with the highest term, if any."""
         leaders = [(member.node.term, member.id) for member in self.up() if member.node and member.leads]
         return self.members[max(leaders)[1]] if leaders else None
 
     def settle(self, member: Member) -> None:
-        """Let a member do what it owes, or perhaps only a part of it."""
+        """Let a member perform all of its pending work or, at random, only part of it."""
         if self.random.random() < self.profile.eager:
             member.work_through()
             return
@@ -102,7 +104,7 @@ class Cluster:
                 member.work()
 
     def deliver(self, message: Message) -> None:
-        """Deliver a message, if its member runs."""
+        """Deliver a message, or drop it if the recipient is down."""
         member = self.members.get(message.to)
         if member is not None and member.node is not None:
             member.hear(message)
@@ -131,7 +133,7 @@ class Cluster:
                     member.work_through()
 
     def ask(self, member: Member, context: bytes) -> None:
-        """Ask a member for a read; a name that was used already is a retry."""
+        """Send a ReadIndex request to a member; reusing a context counts as a retry."""
         member.note("asks to read {}", context)
         self.world.history.reads(context)
         member.call(lambda node: node.read_index(context))
@@ -147,7 +149,7 @@ def _changes(founders: tuple[int, ...]) -> list[Entry]:
 
 
 def _store_base(member: Member, configuration: ConfState) -> None:
-    """As the recommended start of a new cluster: a snapshot that holds nothing but the configuration."""
+    """Bootstrap a member's disk in the recommended way, with a snapshot that holds the configuration."""
     durable = member.disk.durable
     durable.append([Entry(1, 1)])
     durable.create_snapshot(1, configuration, snapshot_data(1))

@@ -1,9 +1,9 @@
 """
-A disk that forgets: what was written and not synced may be lost, from any record on.
+Simulated Raft storage that may lose unsynced writes in a crash.
 
-The log is one sequence of records (a write's entries, then its hard state), so a crash loses a suffix of what
-was not synced.  A write that brings a snapshot is lost whole or not at all: a recovery ignores a snapshot
-newer than the stored commit index.
+The WAL is a sequence of records (each write's entries, then its hard state), so a crash loses a suffix of the
+unsynced records.  A write that includes a snapshot is atomic, because recovery ignores a snapshot newer than
+the stored commit index.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from twistedetcd.raft.types import NO_LIMIT, ConfState, Entry, HardState, Snapsh
 
 
 class Write(NamedTuple):
-    """What one save hands over."""
+    """The snapshot, entries and hard state of one storage write."""
 
     snapshot: Snapshot | None
     entries: Sequence[Entry]
     state: HardState | None
 
     def into(self, storage: MemoryStorage) -> None:
-        """Carry it out."""
+        """Apply this write to ``storage``."""
         if self.snapshot is not None:
             storage.apply_snapshot(self.snapshot)
         storage.append(self.entries)
@@ -39,16 +39,16 @@ class Write(NamedTuple):
 
 
 class View(MemoryStorage):
-    """The log as raft reads it: everything written, synced or not.  At first a copy of what is durable."""
+    """The storage that Raft reads: a copy of the durable state plus all later writes, synced or not."""
 
     def __init__(
         self, durable: MemoryStorage, configuration: ConfState, snapshot_ready: Callable[[], bool]
     ) -> None:
         """
         Args:
-            durable: What survived.
-            configuration: The one at the index up to which the member has applied.
-            snapshot_ready: Called when a snapshot is wanted: may make a newer one; whether one is ready.
+            durable: The durable state to copy.
+            configuration: The configuration at the member's applied index.
+            snapshot_ready: Returns whether a snapshot is available for Raft; may first create a newer one.
         """
         super().__init__()
         first, last, snapshot = durable.first_index(), durable.last_index(), durable.snapshot()
@@ -79,11 +79,11 @@ class Disk:
     def __init__(self, random: Random) -> None:
         """
         Args:
-            random: Decides what a crash loses.
+            random: Source of randomness for which writes a crash loses.
         """
         self._random = random
         self.durable = MemoryStorage()
-        """What is sure to survive."""
+        """The synced state, which survives any crash."""
         self._pending: list[Write] = []
         self.view = self.open(ConfState(), lambda: True)
 
@@ -93,7 +93,7 @@ class Disk:
         return self.durable.initial_state()[0]
 
     def open(self, configuration: ConfState, snapshot_ready: Callable[[], bool]) -> View:
-        """A new view, for a member that starts (see `View`); nothing may be pending."""
+        """Return a new `View` for a starting member; there must be no unsynced writes."""
         self.view = View(self.durable, configuration, snapshot_ready)
         return self.view
 
@@ -107,19 +107,19 @@ class Disk:
             return False
 
     def write(self, write: Write) -> None:
-        """Write; only `sync` makes it certain."""
+        """Make a write visible to Raft; it is not durable until `sync`."""
         self._pending.append(write)
         write.into(self.view)
 
     def sync(self) -> None:
-        """Everything written is durable."""
+        """Make all pending writes durable."""
         for write in self._pending:
             write.into(self.durable)
         self._pending = []
 
     def crash(self) -> bool:
         """
-        Keep a random part of what was not synced.
+        Simulate a crash, keeping a random prefix of the unsynced writes.
 
         Returns:
             Whether anything was lost.
@@ -135,24 +135,24 @@ class Disk:
 
     def compact(self, index: int, configuration: ConfState, kept: int) -> bool:
         """
-        Note a snapshot of the state at ``index``, and drop the log before it.
+        Record a snapshot at ``index`` and compact the log.
 
         Args:
-            index: Applied, and committed.
-            configuration: The one after applying it.
-            kept: How many entries up to it are kept for members that are a little behind.
+            index: A committed and applied index.
+            configuration: The configuration at that index.
+            kept: Number of entries up to that index to retain for slow followers.
 
         Returns:
-            Whether it was done: not if there is one as new already.
+            ``False`` if an equally recent snapshot already exists, otherwise ``True``.
 
         Raises:
-            InvariantError: Something is not durable yet: it must be, or the snapshot would overtake it.
+            InvariantError: There are unsynced writes, or ``index`` is above the durable commit index.
         """
         durable = self.durable
         if index <= durable.snapshot().index:
             return False
         if self._pending or index > self.state.commit:
-            raise InvariantError("a snapshot of what is not durable")
+            raise InvariantError("cannot snapshot state that is not durable; sync first")
         for storage in (durable, self.view):
             storage.create_snapshot(index, configuration, snapshot_data(index))
             if index - kept >= storage.first_index():
@@ -161,5 +161,5 @@ class Disk:
 
 
 def snapshot_data(index: int) -> bytes:
-    """What a snapshot of that index holds."""
+    """Return the placeholder payload of the snapshot at ``index``."""
     return b"state at %d" % index

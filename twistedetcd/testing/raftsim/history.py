@@ -1,4 +1,4 @@
-"""All that the cluster did so far, and the checks of it, which span crashes and restarts."""
+"""Cluster-wide Raft safety checks, based on a history that spans crashes and restarts."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from twistedetcd.testing.raftsim.rules import Rule, require
 
 
 def is_quorum(configuration: ConfState, members: Sequence[int]) -> bool:
-    """Whether these are a majority of each half that is not empty."""
+    """Return whether ``members`` include a majority of the voters, and of any outgoing voters."""
     halves = (configuration.voters, configuration.voters_outgoing)
     return all(2 * sum(voter in members for voter in half) > len(half) for half in halves if half)
 
 
 class History:
-    """The cluster's memory.  Everything in it only grows."""
+    """An append-only record of the cluster's leaders, votes, entries, configurations and reads."""
 
     def __init__(self, base: Sequence[Entry], configuration: ConfState) -> None:
         """
         Args:
             base: The entries that the cluster began with, from index 1, all committed.
-            configuration: The one after them.
+            configuration: The configuration after those entries.
         """
         self._leaders: dict[int, int] = {}
         self._votes: dict[tuple[int, int], int] = {}
@@ -31,7 +31,7 @@ class History:
         self._ledger: list[Entry] = [Entry(0, 0), *base]
         self._commit_terms = [0, *(1 for _ in base)]
         self.founded = len(base)
-        """Before this index configurations are only being put together, differently after a restart."""
+        """The last bootstrap index; earlier configurations are incomplete and may differ after a restart."""
         self._changed_at = [self.founded]
         self._configurations = [configuration]
         self._reads: dict[bytes, int] = {}
@@ -39,59 +39,53 @@ class History:
     # Elections.
 
     def leads(self, member: int, term: int) -> None:
-        """Note that a member leads a term."""
+        """Record a term's leader, and check that the term has no other."""
         known = self._leaders.setdefault(term, member)
-        require(known == member, Rule.ELECTION_SAFETY, "{} and {} lead term {}", known, member, term)
+        text = "members {} and {} both lead term {}"
+        require(known == member, Rule.ELECTION_SAFETY, text, known, member, term)
 
     def complete(self, member: int, term: int, first: int, matches: Callable[[int, int], bool]) -> None:
         """
-        Check the log of a new leader; that logs match is checked elsewhere, so one entry is enough.
+        Check that a new leader has all committed entries; by log matching, checking the last is enough.
 
         Args:
             member: The leader.
             term: The term that it leads.
             first: The first index of its log that is not compacted.
-            matches: Whether its log holds an index with a term.
+            matches: Returns whether the leader's log has an entry with the given index and term.
         """
         index = len(self._ledger) - 1
         while index and self._commit_terms[index] >= term:
             index -= 1
         if index >= first:
             kept = matches(index, self._ledger[index].term)
-            text = "{} leads term {} without {}, committed in term {}"
+            text = "member {} leads term {} without {}, committed in term {}"
             committed_in = self._commit_terms[index]
             require(kept, Rule.LEADER_COMPLETENESS, text, member, term, self._ledger[index], committed_in)
 
     def votes(self, member: int, term: int, candidate: int) -> None:
-        """Check a vote that became durable, or was sent."""
+        """Record a persisted or sent vote, and check that it is the member's only vote in the term."""
         known = self._votes.setdefault((member, term), candidate)
-        text = "{} voted for {} and for {} in term {}"
+        text = "member {} voted for {} and for {} in term {}"
         require(known == candidate, Rule.SINGLE_VOTE, text, member, known, candidate, term)
 
     # The log.
 
     def appended(self, entry: Entry, previous_term: int) -> None:
-        """Check an entry in a member's log, behind one of ``previous_term``."""
+        """Check log matching for an entry appended after an entry of ``previous_term``."""
         known = self._entries.setdefault((entry.index, entry.term), (previous_term, entry))
         kept = known[1] is entry or known == (previous_term, entry)
         if not kept:  # A member whose log begins here does not know the term before its snapshot's.
             kept = known[1] == entry and (not previous_term or not known[0])
-        require(
-            kept,
-            Rule.LOG_MATCHING,
-            "{} behind {}, and {} behind {}",
-            known[1],
-            known[0],
-            entry,
-            previous_term,
-        )
+        text = "logs differ: {} follows term {}, but {} follows term {}"
+        require(kept, Rule.LOG_MATCHING, text, known[1], known[0], entry, previous_term)
 
     def replaced(self, member: int, term: int, entry: Entry) -> None:
-        """Check an entry that a member in ``term`` cuts off."""
+        """Check that an entry truncated by a member in ``term`` was not committed in an earlier term."""
         index = entry.index
         if index < len(self._ledger) and self._ledger[index] == entry:
             # The leader of an earlier term may not know yet that a later one has committed it.
-            text = "{} replaces {} in term {}, committed in term {}"
+            text = "member {} replaces {} in term {}, committed in term {}"
             kept = self._commit_terms[index] >= term
             require(kept, Rule.COMMITTED_IS_FOREVER, text, member, entry, term, self._commit_terms[index])
 
@@ -102,36 +96,36 @@ class History:
 
     def commits(self, member: int, entry: Entry, leader_term: int) -> None:
         """
-        Check an entry that a member's commit index passes.
+        Check that a member commits the same entry as all others, and that a leader committed it first.
 
         Args:
             member: The member.
-            entry: What its log holds there.
-            leader_term: The term it leads, 0 if it only hears of it.
+            entry: The newly committed entry in the member's log.
+            leader_term: The member's term if it is the leader, otherwise 0.
         """
         if entry.index == len(self._ledger):
-            text = "{} commits {}, which no leader has committed"
+            text = "member {} commits {}, which no leader has committed"
             require(leader_term > 0, Rule.COMMIT_RULE, text, member, entry)
             self._ledger.append(entry)
             self._commit_terms.append(leader_term)
         known = self._ledger[entry.index]
-        text = "{} commits {}, but {} is committed there"
+        text = "member {} committed {}, but {} is already committed at that index"
         require(known is entry or known == entry, Rule.COMMITTED_IS_FOREVER, text, member, entry, known)
 
     def committed_at(self, index: int) -> Entry | None:
-        """What is committed there."""
+        """Return the committed entry at ``index``, or ``None``."""
         return self._ledger[index] if index < len(self._ledger) else None
 
     def applies(self, member: int, entry: Entry) -> None:
-        """Check an entry that a member applies."""
+        """Check that the entry a member applies is the committed one."""
         known = self.committed_at(entry.index)
-        text = "{} applies {}, committed is {}"
+        text = "member {} applied {}, but the committed entry is {}"
         require(known is entry or known == entry, Rule.STATE_MACHINE_SAFETY, text, member, entry, known)
 
     def holders(
         self, index: int, configuration: ConfState, disks: Mapping[int, Disk], term: int
     ) -> list[int]:
-        """The voters on whose disks an entry is."""
+        """Return the voters that have durably stored the entry with this index and term."""
         voters = [*configuration.voters, *configuration.voters_outgoing]
         return [voter for voter in voters if voter in disks and disks[voter].holds(index, term)]
 
@@ -142,13 +136,13 @@ class History:
         Check a member's configuration after applying ``index``.
 
         Returns:
-            The one before it, if this is the first member to get there.
+            The previous configuration if this member is the first to apply the change, otherwise ``None``.
         """
         if index < self.founded:
             return None
         if index <= self._changed_at[-1]:
             known = self.configuration_at(index)
-            text = "{} is at {} after {}, others at {}"
+            text = "member {} has configuration {} at index {}, but others have {}"
             require(
                 known == configuration, Rule.STATE_MACHINE_SAFETY, text, member, configuration, index, known
             )
@@ -161,34 +155,35 @@ class History:
         return before
 
     def configuration_at(self, index: int) -> ConfState:
-        """The configuration after applying ``index``."""
+        """Return the configuration after applying ``index``."""
         return self._configurations[max(bisect_right(self._changed_at, index) - 1, 0)]
 
     # Reads.
 
     def reads(self, context: bytes) -> None:
-        """Note that a read begins; a retry began with the first request."""
+        """Record the commit index at the start of a read; a retry keeps the original value."""
         self._reads.setdefault(context, self.committed)
 
     def answers(self, member: int, context: bytes, index: int) -> None:
-        """Check the answer to a read."""
+        """Check that a read index is at least the commit index at the start of the read."""
         floor = self._reads.get(context, 0)
-        text = "{} reads {} at {}, but {} was committed before it began"
+        text = "member {} served read {} at index {}, but index {} was committed before the read began"
         require(index >= floor, Rule.READS, text, member, context, index, floor)
 
 
 def _check_shape(configuration: ConfState) -> None:
     voters, learners, outgoing, learners_next, auto_leave = configuration
     for ids in (voters, learners, outgoing, learners_next):
-        require(list(ids) == sorted(set(ids)), Rule.CONFIGURATION_SHAPE, "ids of {}", configuration)
+        text = "unsorted or repeated IDs in {}"
+        require(list(ids) == sorted(set(ids)), Rule.CONFIGURATION_SHAPE, text, configuration)
     learns = [member for member in learners if member in voters or member in outgoing]
-    require(not learns, Rule.CONFIGURATION_SHAPE, "learners {} vote in {}", learns, configuration)
+    require(not learns, Rule.CONFIGURATION_SHAPE, "learners {} are also voters in {}", learns, configuration)
     waits = [member for member in learners_next if member not in outgoing or member in learners]
-    require(not waits, Rule.CONFIGURATION_SHAPE, "{} shall become learners of {}", waits, configuration)
-    require(bool(voters), Rule.CONFIGURATION_SHAPE, "nobody votes in {}", configuration)
+    require(not waits, Rule.CONFIGURATION_SHAPE, "invalid learners_next {} in {}", waits, configuration)
+    require(bool(voters), Rule.CONFIGURATION_SHAPE, "no voters in {}", configuration)
     joint = bool(outgoing)
     loose = not joint and (bool(learners_next) or auto_leave)
-    require(not loose, Rule.CONFIGURATION_SHAPE, "marks of a joint configuration in {}", configuration)
+    require(not loose, Rule.CONFIGURATION_SHAPE, "joint-only fields set in non-joint {}", configuration)
 
 
 def _check_overlap(before: ConfState, after: ConfState) -> None:
@@ -201,4 +196,4 @@ def _check_overlap(before: ConfState, after: ConfState) -> None:
         kept = before == after
     else:
         kept = len({*before.voters} ^ {*after.voters}) <= 1
-    require(kept, Rule.CONFIGURATION_OVERLAP, "{} after {}", after, before)
+    require(kept, Rule.CONFIGURATION_OVERLAP, "configuration {} cannot safely follow {}", after, before)

@@ -1,4 +1,4 @@
-"""Checks a leader: what it believes of its members, and whether it still hears from a quorum."""
+"""Checks a leader's follower progress tracking and its CheckQuorum behaviour."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ _SIGNS_OF_LIFE = frozenset({MessageType.APP_RESP, MessageType.HEARTBEAT_RESP})
 
 
 class Leading:
-    """One term of one leader."""
+    """An invariant checker for one leader during one term."""
 
     def __init__(self, raft: Raft, disk: Disk, elected_at: int) -> None:
         """
         Args:
-            raft: It has just become leader.
-            disk: Its disk.
-            elected_at: The last index it had then, which it counts as its own without waiting.
+            raft: The newly elected leader.
+            disk: The leader's disk.
+            elected_at: The leader's last index at election, which it counts as matched without a sync.
         """
         self._raft, self._disk, self._elected_at = raft, disk, elected_at
         self._matches: dict[int, int] = {}
@@ -29,7 +29,7 @@ class Leading:
         self._heard: dict[int, int] = {}
 
     def observe(self) -> None:
-        """Check it after a call, if it still leads."""
+        """Check the leader's progress records after a call into Raft."""
         raft = self._raft
         last, window_max = raft.log.last_index(), raft.config.max_inflight_messages
         before, self._matches = self._matches, {}
@@ -38,32 +38,32 @@ class Leading:
             kept = 0 <= match < progress.next and match <= last and match >= before.get(member, 0)
             kept = kept and len(progress.inflights) <= window_max
             if progress.state is ProgressState.SNAPSHOT:
-                # Less after the late rejection of an append, more after the late acknowledgement of one.
+                # A late append rejection can lower ``next``, and a late acknowledgement can raise it.
                 kept = kept and progress.next <= max(progress.pending_snapshot, match) + 1
             if not kept:
-                text = "{} with last index {} believes of {}: {} after match {}"
+                text = "leader {} (last index {}) has invalid progress for member {}: {}, previous match {}"
                 matched = before.get(member)
                 require(kept, Rule.PROGRESS, text, raft.id, last, member, progress, matched)
             self._matches[member] = match
         transfers = raft.lead_transferee not in (NOBODY, self._transferee)
         self._transferee = raft.lead_transferee
         if transfers or raft.tracker.configuration is not self._configuration:
-            # A transfer starts the clock of the quorum check over; another quorum has not been checked yet.
+            # A transfer restarts the CheckQuorum timer, and a new configuration has not been checked yet.
             self._configuration = raft.tracker.configuration
             self._heard = dict.fromkeys(raft.tracker.members, self._ticks)
         own = self._matches.get(raft.id, 0)
         if own > self._elected_at:
             durable = self._disk.durable.last_index()
-            text = "{} counts itself up to {}, durable is {}"
+            text = "leader {} has its own match index at {}, but its durable log ends at {}"
             require(own <= durable, Rule.PROGRESS, text, raft.id, own, durable)
 
     def heard(self, message: Message) -> None:
-        """Note a message that is about to be stepped."""
+        """Record follower activity from a message that the leader is about to step."""
         if message.type in _SIGNS_OF_LIFE and message.term == self._raft.term:
             self._heard[message.sender] = self._ticks
 
     def ticked(self) -> None:
-        """Check after a tick, if it still leads, that it hears from a quorum."""
+        """Check after a tick that the leader has heard from a quorum within two election timeouts."""
         raft = self._raft
         self._ticks += 1
         if not raft.config.check_quorum:
@@ -74,7 +74,7 @@ class Leading:
             for member in raft.tracker.members
             if member == raft.id or self._ticks - self._heard.setdefault(member, self._ticks) <= patience
         ]
-        text = "{} leads on after {} ticks, having heard only from {} of {}"
+        text = "member {} is still leader after {} ticks, having heard only from {} of {}"
         configuration = raft.tracker.configuration
         kept = is_quorum(configuration, lately)
         require(kept, Rule.QUORUM_CHECK, text, raft.id, self._ticks, lately, configuration)

@@ -1,4 +1,4 @@
-"""One member: its process, which may be down, its disk, and the state it applies entries to."""
+"""Base class for a simulated member: its Raft node, disk and state machine."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ from twistedetcd.testing.raftsim.world import World, brief, brief_ready
 
 class Member(ABC):
     """
-    Drives one `RawNode`.  What is left to a subclass is the order of its duties.
+    A driver for one `RawNode`.  Subclasses define the order in which a Ready is processed.
 
     Attributes:
-        id: Its id.
-        node: The member, while its process runs.
-        application: What it applies entries to.
-        stalled: Its disk takes nothing just now, and what waits for a write waits on.
-        deaf: It does not hear yet what its own storage answers.
+        id: The member ID.
+        node: The Raft node; ``None`` while the member is down.
+        application: The state machine.
+        stalled: Whether the disk is stalled, which blocks all work that needs a write.
+        deaf: Whether responses from the member's storage threads are withheld.
     """
 
     def __init__(self, id: int, world: World) -> None:
@@ -48,17 +48,17 @@ class Member(ABC):
         self.stalled = self.deaf = False
         self._watch: Watch | None = None
 
-    # The process.
+    # Lifecycle.
 
     def found(self, peers: Sequence[int]) -> None:
-        """Begin a new cluster: start on an empty disk, and save the first entries."""
+        """Bootstrap a new cluster: start on an empty disk and persist the initial entries."""
         self.start()
         self.call(lambda node: node.bootstrap([(peer, b"") for peer in peers]))
         self.work_through()
         self.sync()
 
     def start(self) -> None:
-        """Start from what is durable."""
+        """Start the member from its durable state."""
         world, disk = self._world, self.disk
         self.stalled = self.deaf = False
         view = disk.open(self.application.start(), self._snapshot_ready)
@@ -79,23 +79,23 @@ class Member(ABC):
         self.node, self._watch = node, Watch(world, node)
 
     def crash(self) -> None:
-        """Stop at once; what was not synced may be lost."""
+        """Crash the member, possibly losing unsynced writes."""
         self.node = self._watch = None
         self.forget_work()
         before = self.disk.state.term
         lost = self.disk.crash()
         self._check_durable(before)
         self._world.coverage["crashes with loss"] += lost
-        self.note("crashes{}", ", and forgets" if lost else "")
+        self.note("crashes{}", ", losing unsynced writes" if lost else "")
 
     @property
     def configuration(self) -> ConfState:
-        """The one it acts under, while it runs."""
+        """The member's active configuration; empty while it is down."""
         return inside(self.node).tracker.configuration if self.node is not None else ConfState()
 
     @property
     def log_end(self) -> tuple[int, int]:
-        """The term and the index of its last entry, while it runs: what voters compare."""
+        """The term and index of the last log entry, as compared in elections; zeros while down."""
         if self.node is None:
             return (0, 0)
         log = inside(self.node).log
@@ -103,11 +103,11 @@ class Member(ABC):
 
     @property
     def leads(self) -> bool:
-        """Whether it believes to lead."""
+        """Whether the member considers itself the leader."""
         return self.node is not None and self.node.role is Role.LEADER
 
     def note(self, text: str, *fields: object) -> None:
-        """Write down what it does."""
+        """Add a line about this member to the transcript, if one is being recorded."""
         if self._world.transcript is not None:
             self._world.transcript.note(f"{self.id} " + text.format(*fields))
 
@@ -115,10 +115,10 @@ class Member(ABC):
 
     def call(self, wish: Callable[[RawNode], object]) -> bool:
         """
-        Call into the running member, which may refuse it, and check what it did.
+        Call a function with the member's Raft node, then check the invariants.
 
         Returns:
-            Whether it was taken.
+            ``False`` if Raft dropped the proposal or did not know the peer, otherwise ``True``.
         """
         node, watch = self.node, self._watch
         assert node is not None and watch is not None
@@ -133,17 +133,17 @@ class Member(ABC):
         return taken
 
     def tick(self) -> None:
-        """A tick of its clock."""
+        """Advance the member's Raft clock by one tick."""
         self.call(RawNode.tick)
         if self._watch is not None:
             self._watch.ticked()
 
     def hear(self, message: Message) -> None:
-        """A message arrives."""
+        """Pass an incoming message or delivery report to the Raft node."""
         node, watch = self.node, self._watch
         assert node is not None and watch is not None
         if self._world.transcript is not None:
-            self.note("hears {}", brief(message))
+            self.note("receives {}", brief(message))
         watch.heard(message)
         kind = message.type
         if kind is MessageType.SNAP_STATUS:
@@ -155,11 +155,11 @@ class Member(ABC):
             before = (raft.term, raft.vote, raft.election_elapsed, raft.heartbeat_elapsed)
             self.call(lambda node: node.step(message))
             after = (raft.term, raft.vote, raft.election_elapsed, raft.heartbeat_elapsed)
-            text = "{}: term, vote and timers {} after {}"
+            text = "a pre-vote changed the term, vote or timers of member {} to {} from {}"
             require(before == after, Rule.PRE_VOTE_IS_FREE, text, self.id, after, before)
         else:
             if kind is MessageType.SNAP:
-                # A membership change of before the snapshot must not be put in force after it.
+                # A membership change that precedes the snapshot must not be applied after it.
                 self.apply_all()
             term = node.term
             self.call(lambda node: node.step(message))
@@ -167,32 +167,32 @@ class Member(ABC):
                 self._world.coverage["transfers"] += 1
 
     def send(self, message: Message) -> None:
-        """A message leaves."""
+        """Check an outgoing message against the durable state, then send it."""
         if self._world.transcript is not None:
             self.note("sends {}", brief(message))
         check_leaving(message, self.id, self.disk, self._world.history)
         self._world.network.send(message)
 
-    # Duties.
+    # Ready processing.
 
     @abstractmethod
     def has_work(self) -> bool:
-        """Whether there is anything to do."""
+        """Return whether the member has Ready processing that can proceed now."""
 
     @abstractmethod
     def work(self) -> None:
-        """Do one part of what is owed; a crash may come between any two."""
+        """Perform one step of Ready processing; the member may crash between any two steps."""
 
     @abstractmethod
     def forget_work(self) -> None:
-        """The process is gone, and what it still owed with it."""
+        """Discard all pending work after a crash."""
 
     @abstractmethod
     def apply_all(self) -> None:
-        """Apply everything that was handed out."""
+        """Apply all committed entries received from Raft so far."""
 
     def work_through(self) -> None:
-        """Do everything there is to do."""
+        """Process pending work until none can proceed."""
         while self.node is not None and self.has_work():
             self.work()
 
@@ -204,7 +204,7 @@ class Member(ABC):
 
     def _check_durable(self, term_before: int) -> None:
         term, vote, _ = self.disk.state
-        text = "{}: durable term {} after {}"
+        text = "durable term of member {} fell to {} from {}"
         require(term >= term_before, Rule.DURABLE_TERM, text, self.id, term, term_before)
         if vote != NOBODY:
             self._world.history.votes(self.id, term, vote)
@@ -220,7 +220,7 @@ class Member(ABC):
         return ready
 
     def take_reads(self, reads: Sequence[ReadState]) -> None:
-        """Reads are confirmed."""
+        """Record confirmed ReadIndex requests and check that they are not stale."""
         for index, context in reads:
             self._world.coverage["reads answered"] += 1
             self.note("reads {} at {}", context, index)
@@ -232,34 +232,34 @@ class Member(ABC):
         if not self.application.begin(entry):
             return
         if entry.type != EntryType.NORMAL:
-            self._put_in_force(entry)
-        # Not before, for a change of membership can make raft ask for a snapshot.
+            self._apply_conf_change(entry)
+        # Advance the applied index last, because a membership change can make Raft request a snapshot.
         self.application.end(entry.index)
 
-    def _put_in_force(self, entry: Entry) -> None:
+    def _apply_conf_change(self, entry: Entry) -> None:
         node = self.node
         assert node is not None
         change = decide(inside(node), entry, lambda error: self.note("refuses {}: {}", entry.index, error))
         configurations: list[ConfState] = []
         self.call(lambda node: configurations.append(node.apply_conf_change(change)))
         [configuration] = configurations
-        self.note("is at {} after {}", configuration, entry.index)
+        self.note("has configuration {} at index {}", configuration, entry.index)
         self.application.configured(entry.index, configuration)
 
     def install(self, snapshot: Snapshot) -> None:
-        """Take the state of a snapshot that is saved."""
+        """Restore the state machine from a persisted snapshot."""
         self.note("installs the snapshot at {}", snapshot.index)
         self.application.install(snapshot)
 
     def _snapshot_ready(self) -> bool:
-        """Raft wants a snapshot: a newer one is made, unless there is no time for it."""
-        dice = self._world.random.random()
-        if dice < 0.5:
+        """Handle Raft's snapshot request: randomly take a newer one, and return whether one is available."""
+        roll = self._world.random.random()
+        if roll < 0.5:
             self.compact(self.application.applied)
-        return dice < 1 - self._world.profile.no_snapshot
+        return roll < 1 - self._world.profile.no_snapshot
 
     def compact(self, kept: int) -> None:
-        """Make a snapshot of the state, and drop the log before it but the last ``kept`` entries."""
+        """Snapshot the state machine and compact the log, retaining ``kept`` applied entries."""
         assert self.node is not None
         self.sync()
         done = self.application.compact(kept, inside(self.node).log.applied)

@@ -1,4 +1,4 @@
-"""A network that loses, repeats, delays and reorders, and whose links break in one direction at a time."""
+"""A network that drops, duplicates, delays and reorders Raft messages, with one-way link failures."""
 
 from __future__ import annotations
 
@@ -9,50 +9,50 @@ from twistedetcd.raft.types import Message, MessageType
 from twistedetcd.testing.raftsim.profile import Profile
 
 FLIGHT_MAX = 600
-"""Messages under way; the oldest are lost beyond that."""
+"""Maximum messages in flight; beyond this, the oldest is dropped."""
 
 ATTIC_MAX = 60
-"""Messages kept to arrive long after their time."""
+"""Maximum messages held back for very late delivery."""
 
 _NOTICES = frozenset({MessageType.UNREACHABLE, MessageType.SNAP_STATUS})
 
 
 class Network:
     """
-    Messages under way, oldest first.
+    The queue of in-flight Raft messages, oldest first.
 
-    A sender may be told what became of a message: an UNREACHABLE or a SNAP_STATUS in the receiver's name
-    travels here too, and is never lost (every snapshot sent must be reported on).
+    Delivery reports (UNREACHABLE and SNAP_STATUS, sent in the recipient's name) share the queue.  They are
+    exempt from injected faults, because Raft needs a report for every snapshot that it sends.
     """
 
     def __init__(self, random: Random, profile: Profile) -> None:
         self._random, self._profile = random, profile
         self._flight: list[Message] = []
-        self._attic: list[Message] = []
+        self._delayed: list[Message] = []
         self._broken: dict[tuple[int, int], bool] = {}
 
     def __len__(self) -> int:
         return len(self._flight)
 
     def send(self, message: Message) -> None:
-        """Put a message on its way."""
+        """Queue a message, dropping the oldest if the queue is full."""
         self._flight.append(message)
         if len(self._flight) > FLIGHT_MAX:
             self.lose(self._flight.pop(0))
 
     def take(self, *, calm: bool = False) -> Message | None:
         """
-        The next message to arrive.
+        Remove and return the next message to deliver.
 
         Args:
-            calm: In order, without faults of its own; broken links stay broken.
+            calm: Deliver in order and without random faults; broken links still drop messages.
 
         Returns:
-            ``None`` when none arrives this time.
+            The message, or ``None`` if it was dropped or the queue is empty.
         """
         random, profile = self._random, self._profile
-        if self._attic and not calm and random.random() < 0.06:
-            return self._attic.pop(random.randrange(len(self._attic)))
+        if self._delayed and not calm and random.random() < 0.06:
+            return self._delayed.pop(random.randrange(len(self._delayed)))
         if not self._flight:
             return None
         overtakes = not calm and random.random() < profile.reorder
@@ -60,7 +60,7 @@ class Network:
         if message.type in _NOTICES:
             return message
         if (message.sender, message.to) in self._broken:
-            # Most are lost; some arrive long after their time.
+            # A broken link drops most messages, but delivers some much later.
             if random.random() < 0.2:
                 self._keep(message)
             self.lose(message)
@@ -76,7 +76,7 @@ class Network:
         return message
 
     def pick(self, wanted: Callable[[Message], bool]) -> Message | None:
-        """The oldest message that is wanted, taken out; the others wait, and broken links matter no more."""
+        """Remove and return the oldest message that matches ``wanted``, ignoring broken links."""
         for position, message in enumerate(self._flight):
             if wanted(message) and message.type not in _NOTICES:
                 del self._flight[position]
@@ -86,20 +86,20 @@ class Network:
         return None
 
     def echo(self, wanted: Callable[[Message], bool]) -> None:
-        """Have the wanted messages arrive twice, the second time long after."""
+        """Duplicate the in-flight messages that match ``wanted``, for delivery much later."""
         for message in filter(wanted, self._flight):
             self._keep(message)
 
     def _keep(self, message: Message) -> None:
-        # A read must be asked for once: raft would confirm the second with late answers to the first.
+        # Never duplicate a ReadIndex: Raft would confirm the copy with late responses to the original.
         if message.type is MessageType.READ_INDEX:
             return
-        self._attic.append(message)
-        if len(self._attic) > ATTIC_MAX:
-            self._attic.pop(0)
+        self._delayed.append(message)
+        if len(self._delayed) > ATTIC_MAX:
+            self._delayed.pop(0)
 
     def lose(self, message: Message) -> None:
-        """A message does not arrive; its sender may be told."""
+        """Drop a message, and report that to its sender: always for a snapshot, otherwise at random."""
         if message.type is MessageType.SNAP:
             self._report(message, reject=True)
         elif message.type not in _NOTICES and self._random.random() < 0.2:
@@ -109,13 +109,13 @@ class Network:
         self.send(Message(MessageType.SNAP_STATUS, to=message.sender, sender=message.to, reject=reject))
 
     def break_link(self, sender: int, to: int) -> None:
-        """Lose all messages in that direction."""
+        """Break the link from ``sender`` to ``to``, in that direction only."""
         self._broken[sender, to] = True
 
     def heal(self) -> None:
-        """Every link works."""
+        """Restore all broken links."""
         self._broken.clear()
 
     def forget(self) -> None:
-        """Drop the messages that wait to arrive long after their time."""
-        self._attic.clear()
+        """Discard the messages held back for late delivery."""
+        self._delayed.clear()

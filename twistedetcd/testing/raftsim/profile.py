@@ -1,4 +1,4 @@
-"""What kind of trouble a seed makes: settings of raft, faults of the network, how often what happens."""
+"""Per-seed simulation parameters: Raft settings, network fault rates and action weights."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _BASE: Mapping[str, float] = {
     "depose": 0.2,
     "tug": 0.3,
 }
-"""The weight of each action: how often it is drawn."""
+"""The default relative frequency of each action."""
 
 _SCENARIOS: Mapping[str, Mapping[str, float]] = {
     "mixed": {},
@@ -49,24 +49,26 @@ _SCENARIOS: Mapping[str, Mapping[str, float]] = {
         "change": 0.5,
     },
 }
-"""What a scenario has more or less of than usual."""
+"""Each scenario's overrides of the default action weights."""
 
 
 @dataclass(frozen=True)
 class Profile:
     """
+    The parameters of one simulation run.
+
     Attributes:
-        scenario: Its name.
-        weights: How often each action is drawn.
-        founders: How many members begin.
-        bootstrap: Begin with committed changes that add the founders; otherwise with a snapshot.
-        async_storage: Writes are asynchronous.
+        scenario: The scenario name.
+        weights: The relative frequency of each action.
+        founders: Number of initial members.
+        bootstrap: Whether to bootstrap from configuration change entries instead of a snapshot.
+        async_storage: Whether storage writes are asynchronous.
         raft: Settings of `twistedetcd.raft.config.Config` that all members share.
-        drop: The chance that a message is lost.
-        duplicate: The chance that it arrives twice.
-        reorder: The chance that it overtakes others.
-        eager: The chance that a member does at once all the work it can.
-        no_snapshot: The chance that the storage says a snapshot is not ready yet.
+        drop: Probability that a message is lost.
+        duplicate: Probability that a message arrives twice.
+        reorder: Probability that a message overtakes others.
+        eager: Probability that a member completes all pending work immediately.
+        no_snapshot: Probability that storage reports a snapshot as temporarily unavailable.
     """
 
     scenario: str
@@ -83,12 +85,12 @@ class Profile:
 
     @property
     def checks_reads(self) -> bool:
-        """Whether reads are linearizable: not when they rely on clocks."""
+        """Whether reads must be linearizable; lease-based reads rely on clocks and are exempt."""
         return not self.raft["lease_based_reads"]
 
 
 def draw_profile(random: Random) -> Profile:
-    """The profile of a seed."""
+    """Return a randomly generated simulation profile."""
     scenario = random.choice(list(_SCENARIOS))
     check_quorum = random.random() < 0.6
     bytes_max = random.choice((0, 30, 100, 1 << 20, 1 << 20))

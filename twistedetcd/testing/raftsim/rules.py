@@ -1,4 +1,4 @@
-"""The promises of raft, each by its name."""
+"""The Raft invariants that the simulator checks."""
 
 from __future__ import annotations
 
@@ -7,52 +7,47 @@ from enum import Enum
 
 class Rule(Enum):
     """
-    The promises that are checked after every call into a member.  The value says what holds.
+    An invariant checked after every call into a member; each value states it in words.
 
-    The first ten are about the whole cluster and its whole history, restarts included; the others about one
-    member at a time.
+    The first ten apply to the whole cluster across restarts, and the next group to one member at a time.
     """
 
     ELECTION_SAFETY = "a term has one leader at most"
     LEADER_APPEND_ONLY = "a leader only adds to its log while it leads"
-    LOG_MATCHING = "entries of one index and term are the same, and so is all before them"
-    LEADER_COMPLETENESS = "who leads a later term holds all that was committed in earlier ones"
+    LOG_MATCHING = "logs that share an entry's index and term are identical up to that entry"
+    LEADER_COMPLETENESS = "a leader has every entry committed in earlier terms"
     STATE_MACHINE_SAFETY = "all members apply the same entries, each index once, in order"
-    SINGLE_VOTE = "a member votes for one candidate a term, crashes or not"
+    SINGLE_VOTE = "a member votes for one candidate per term, even across crashes"
     COMMIT_RULE = "a leader commits an entry of its own term that a quorum holds durably"
-    COMMITTED_IS_FOREVER = "what is committed is never replaced"
-    READS = "a read is answered with an index as new as anything committed before it began"
-    CONFIGURATION_OVERLAP = "one configuration follows another only if their quorums meet"
-    DURABLE_TERM = "terms never fall, neither in memory nor on the disk"
-    INDEX_ORDER = "applied <= applying <= committed <= last index, and none of the first three falls"
-    LOG_SHAPE = "indexes are contiguous, and terms do not fall along the log nor exceed the member's own"
-    ROLE_AND_LEAD = "a leader leads itself, a candidate knows no leader, and there is no leader before term 1"
+    COMMITTED_IS_FOREVER = "a committed entry is never replaced"
+    READS = "a read index is at least the commit index at the start of the read"
+    CONFIGURATION_OVERLAP = "the quorums of consecutive configurations intersect"
+    DURABLE_TERM = "the term never decreases, in memory or on disk"
+    INDEX_ORDER = "applied <= applying <= committed <= last index, and none of the first three decreases"
+    LOG_SHAPE = "log indexes are contiguous, and entry terms never decrease or exceed the current term"
+    ROLE_AND_LEAD = "a leader's lead is its own ID, and lead is unset for candidates and before term 1"
     WHO_CAMPAIGNS = "only voters campaign, and not while a snapshot is being installed"
-    PRE_VOTE_IS_FREE = "being asked for a pre-vote changes neither term nor vote nor timers"
-    PROGRESS = "what a leader believes of its members is possible, and counts nothing before it is durable"
-    VOUCHING = "no answer leaves before what it vouches for is durable, and none goes to its sender"
-    COMMIT_TOLD = (
-        "nobody is told of a commit index that the teller, or for heartbeats the told, does not hold"
-    )
-    SNAPSHOT_SENT = "a snapshot is sent only for what is compacted, with the configuration at its index"
-    READY_SHAPE = "entries are handed out to be saved without a gap, and a snapshot comes without commits"
-    QUORUM_CHECK = "a leader that checks its quorum and does not hear from it steps down"
+    PRE_VOTE_IS_FREE = "a pre-vote request does not change the recipient's term, vote or timers"
+    PROGRESS = "a leader's progress records are consistent and count only durable entries"
+    VOUCHING = "a response is sent only once the state it acknowledges is durable, and never to its sender"
+    COMMIT_TOLD = "a sent commit index is at most the leader's, or for heartbeats the follower's match index"
+    SNAPSHOT_SENT = "a snapshot is sent only for compacted entries, with the configuration at its index"
+    READY_SHAPE = "Ready entries are contiguous, and a Ready with a snapshot has no committed entries"
+    QUORUM_CHECK = "with CheckQuorum, a leader that loses contact with a quorum steps down"
     CONFIGURATION_SHAPE = "a configuration is well-formed"
-    STABLE_LOG = "what raft takes for saved is durable"
-    OWN_VOTE = "who leads has its vote for itself on its disk"
+    STABLE_LOG = "entries that Raft considers stable are durable"
+    OWN_VOTE = "a leader's vote for itself is durable"
 
-    RAFT_ITSELF = "raft raises nothing but what it says it refuses"
-    LIVENESS = (
-        "a healed cluster elects a leader, commits, and leaves joint configurations that leave by themselves"
-    )
+    RAFT_ITSELF = "Raft raises only its documented exceptions"
+    LIVENESS = "a healed cluster elects a leader, commits, and exits auto-leave joint configurations"
 
 
 class BrokenRuleError(AssertionError):
     """
-    A promise was broken.
+    A Raft invariant was violated.
 
     Attributes:
-        rule: The promise.
+        rule: The violated invariant.
     """
 
     def __init__(self, rule: Rule, text: str) -> None:
@@ -65,10 +60,10 @@ def require(kept: bool, rule: Rule, text: str, *fields: object) -> None:
     Raise a `BrokenRuleError` unless ``kept``.
 
     Args:
-        kept: Whether the promise was kept here.
-        rule: Which promise.
-        text: What happened, with a ``{}`` for each field.
-        fields: Formatted only when needed.
+        kept: Whether the invariant holds.
+        rule: The invariant being checked.
+        text: The error message, with a ``{}`` for each field.
+        fields: Values for the message, formatted only on failure.
     """
     if not kept:
         raise BrokenRuleError(rule, text.format(*fields))

@@ -1,4 +1,4 @@
-"""Several things in a row that chance alone would hardly put together, and that raft must survive."""
+"""Scripted fault sequences that random actions would rarely produce."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ _DELIVERIES_MAX = 60
 
 def depose(cluster: Cluster) -> None:
     """
-    Cut off a leader, unnoticed by it: the others elect a new one and commit, then the old one gets a read.
+    Isolate the leader, let a successor commit an entry, then send a read to the stale leader.
 
-    The links stay broken, until something heals them.
+    The partition remains until another action heals it.
     """
     leader = cluster.leader()
     if leader is None:
@@ -55,19 +55,19 @@ def depose(cluster: Cluster) -> None:
 
 def tug(cluster: Cluster) -> None:
     """
-    Leaders pull at one member that is deaf to its disk: the first, another, and the first again.
+    Provoke an ABA problem in the log of a follower whose storage responses are withheld.
 
-    Only that member hears their appends, so each replaces what the one before has brought, and the first
-    brings the same once more, just before the answer to its first save is heard.
+    Leaders A, B and A again replicate only to that follower, each overwriting the previous leader's entries.
+    A resends its original entries just before the follower receives the response to its first write.
     """
     cluster.world.network.heal()
     cluster.quiet_round()
     cluster.quiet_round()
     up = [member for member in cluster.up() if member.id in cluster.configuration.voters]
     if len(up) < 5:
-        return  # With fewer voters, an election would need the torn member's vote.
+        return  # With fewer voters, an election would need that follower's vote.
     torn, first, second = cluster.random.sample(up, 3)
-    torn.note("is deaf to its disk, and {} and {} pull at it", first.id, second.id)
+    torn.note("gets no storage responses while leaders {} and {} overwrite its log", first.id, second.id)
     torn.deaf = True
     for puller, times in ((first, 1), (second, 1), (first, 2)):
         if not _elect(cluster, puller, torn):
@@ -79,7 +79,7 @@ def tug(cluster: Cluster) -> None:
 
 
 def _elect(cluster: Cluster, candidate: Member, torn: Member) -> bool:
-    """Have all others forget their leader, and vote if they may; return whether the candidate leads."""
+    """Run an election that excludes the member ``torn``; return whether ``candidate`` won."""
     if candidate.leads and candidate is cluster.leader():
         return True
     for member in cluster.up():
@@ -101,7 +101,7 @@ def _never(message: Message) -> bool:
 
 
 def _brings_again(message: Message) -> bool:
-    """Whether a leader sends what it has from an earlier term."""
+    """Return whether a message replicates entries from an earlier term."""
     return bool(message.entries) and message.entries[0].term < message.term
 
 
@@ -109,12 +109,12 @@ def _exchange(
     cluster: Cluster, wanted: Callable[[Message], bool], last: Callable[[Message], bool] = _never
 ) -> None:
     """
-    Deliver these messages and no others, and let their receivers answer.
+    Deliver only the matching messages, and let their recipients respond.
 
     Args:
         cluster: The cluster.
-        wanted: What is delivered.
-        last: After such a message it ends, before it is answered.
+        wanted: Selects the messages to deliver.
+        last: Selects a message after which to stop, before its recipient responds.
     """
     for _ in range(_DELIVERIES_MAX):
         message = cluster.world.network.pick(wanted)

@@ -1,4 +1,4 @@
-"""Runs a seed: a cluster, the actions drawn from the seed, and the healing at the end."""
+"""The simulation loop: run a seed's random actions, then heal the cluster and check liveness."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ HEALING_TIMEOUTS = 60
 @dataclass(frozen=True)
 class Outcome:
     """
-    What became of a seed.
+    The result of simulating one seed.
 
     Attributes:
         seed: The seed.
-        step: The last step; one more than asked for while healing.
-        broken: The promise that was broken; ``None`` if all were kept.
+        step: The last step reached; the healing phase counts as one extra step.
+        broken: The invariant violation, or ``None`` if there was none.
         coverage: How often each of `twistedetcd.testing.raftsim.world.COUNTERS` happened.
-        transcript: What happened, if it was kept.
+        transcript: The event log, if one was recorded.
     """
 
     seed: int
@@ -43,19 +43,19 @@ class Outcome:
     transcript: Transcript | None
 
     def describe(self, lines: int = 60) -> str:
-        """The seed, the step, the broken promise and the end of the transcript."""
+        """Format the end of the transcript, followed by the seed, the step and any violation."""
         kept = self.transcript.tail(lines) if self.transcript is not None else ""
-        return f"{kept}\nseed {self.seed}, step {self.step}: {self.broken or 'all promises were kept'}"
+        return f"{kept}\nseed {self.seed}, step {self.step}: {self.broken or 'no invariant was violated'}"
 
 
 class Simulation:
-    """A cluster, and the dice."""
+    """One seeded run of random actions against a Raft cluster."""
 
     def __init__(self, seed: int, transcript: Transcript | None = None) -> None:
         """
         Args:
-            seed: Decides everything.
-            transcript: Where to write down what happens.
+            seed: The random seed, which determines the entire run.
+            transcript: Records the run's events, if given.
         """
         self.seed, self.transcript = seed, transcript
         self.random = Random(seed)
@@ -68,7 +68,7 @@ class Simulation:
         self.step_number = 0
 
     def step(self) -> None:
-        """Make one action, drawn by its weight."""
+        """Perform one action, chosen at random by weight."""
         self.step_number += 1
         if self.transcript is not None:
             self.transcript.begin_step(self.step_number)
@@ -79,7 +79,7 @@ class Simulation:
         Start all members, deliver every message, and wait until the cluster makes progress.
 
         Raises:
-            BrokenRuleError: Even so, no member leads, or a new proposal does not reach all members.
+            BrokenRuleError: No leader was elected, or a new proposal did not reach all members.
         """
         self.step_number += 1
         if self.transcript is not None:
@@ -101,7 +101,7 @@ class Simulation:
                 if any(leader.id in ids for ids in cluster.configuration[:4]):
                     _propose_again(leader, cluster.name("healed"))
                 else:
-                    # Removed, it would lead on for ever and take no proposal: its process has to end.
+                    # A removed leader would stay leader and drop all proposals, so stop its process.
                     leader.crash()
         if not self._stranded():
             text = f"no progress under {cluster.configuration}"
@@ -110,13 +110,11 @@ class Simulation:
 
     def _stranded(self) -> bool:
         """
-        Whether raft itself cannot make progress: two cases, both of members that were removed or made
-        learners.
+        Return whether a known Raft liveness limit involving removed or demoted members explains a stall.
 
-        1. Without pre-vote and quorum check they can bring a learner to a later term, which its leader then
-        never hears of.
-        2. A voter that has not heard of the change needs their votes, which they refuse if their logs are
-        longer: so it is when a leader steps down on its removal, or crashes then.
+        1. Without PreVote and CheckQuorum, such members can raise a learner's term unnoticed by the leader.
+        2. A voter that missed the change still needs their votes, which they refuse if their logs are longer.
+           This happens when a leader steps down or crashes on its own removal.
         """
         raft, newest = self.profile.raft, self.cluster.configuration
         if not raft["pre_vote"] and not raft["check_quorum"]:
@@ -133,7 +131,7 @@ class Simulation:
         return True
 
     def _agree(self) -> bool:
-        """Whether all members of the configuration have applied a proposal of the healed cluster."""
+        """Return whether all configured members have applied an entry proposed after healing."""
         history, configuration = self.cluster.world.history, self.cluster.configuration
         proposed = history.committed_at(history.committed)
         if proposed is None or not proposed.data.startswith(b"healed") or configuration.auto_leave:
@@ -149,12 +147,12 @@ def _propose_again(leader: Member, data: bytes) -> None:
 
 def run(seed: int, steps: int = STEPS, *, transcript: bool = False) -> Outcome:
     """
-    Run a seed to its end, or to the first broken promise.
+    Simulate one seed to completion, or to the first invariant violation.
 
     Args:
         seed: The seed.
         steps: How many steps before the cluster is healed.
-        transcript: Keep what happens; that is slower, and changes nothing else.
+        transcript: Whether to record a transcript, which is slower but does not affect the run.
     """
     kept = Transcript() if transcript else None
     simulation: Simulation | None = None

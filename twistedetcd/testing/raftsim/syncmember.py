@@ -1,4 +1,4 @@
-"""A member with synchronous storage writes: it saves before it goes on."""
+"""A simulated member with synchronous storage writes."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from twistedetcd.testing.raftsim.world import World
 
 class SyncMember(Member):
     """
-    One Ready at a time: write, sync if that is asked for, send (a leader may send first), advance.
+    A member that handles one Ready at a time: write, sync if required, send, advance.
 
-    Entries are applied in order, at any time after they were handed out; changes of membership before the
-    advance.
+    A leader may send before writing.  Committed entries are applied in order after an arbitrary delay, except
+    that membership changes are applied before advancing.
     """
 
     def __init__(self, id: int, world: World) -> None:
@@ -28,7 +28,7 @@ class SyncMember(Member):
         self._on_disk = (self._write, self._sync, self._apply_before_advance)
 
     def has_work(self) -> bool:
-        """See `Member`."""
+        """See `Member.has_work`."""
         return self.node is not None and (self._can_apply() or self._is_due(self.node))
 
     def _can_apply(self) -> bool:
@@ -40,13 +40,13 @@ class SyncMember(Member):
         return node.has_ready()
 
     def forget_work(self) -> None:
-        """See `Member`."""
+        """See `Member.forget_work`."""
         self._duties.clear()
         self._to_apply.clear()
         self._ready = None
 
     def work(self) -> None:
-        """See `Member`."""
+        """See `Member.work`."""
         node = self.node
         assert node is not None
         due = self._is_due(node)
@@ -88,7 +88,7 @@ class SyncMember(Member):
         self.apply_all()
 
     def apply_all(self) -> None:
-        """See `Member`."""
+        """See `Member.apply_all`."""
         while self._to_apply:
             self.apply(self._to_apply.popleft())
 

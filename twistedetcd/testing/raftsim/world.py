@@ -1,4 +1,4 @@
-"""What all members of one simulation share."""
+"""State shared by all members of a Raft simulation, and transcript formatting."""
 
 from __future__ import annotations
 
@@ -24,19 +24,21 @@ COUNTERS = (
     "crashes with loss",
     "truncations",
 )
-"""What a simulation has to reach to be worth its time; `World.coverage` counts them."""
+"""The events that a useful simulation must exercise, counted in `World.coverage`."""
 
 
 class World:
     """
+    The state shared by all members of a simulation.
+
     Attributes:
-        random: The one source of chance.
-        profile: What kind of trouble there is.
-        network: Between the members.
-        history: What they did so far.
-        disks: By member id.
+        random: The run's only source of randomness.
+        profile: The run's settings and fault rates.
+        network: The network between the members.
+        history: The record used for cluster-wide checks.
+        disks: Each member's disk, by member ID.
         coverage: How often each of `COUNTERS` happened.
-        transcript: Where it is written down, if it is.
+        transcript: The event log, or ``None`` if not recording.
     """
 
     def __init__(
@@ -49,8 +51,8 @@ class World:
 
 
 def brief_ready(ready: Ready) -> str:
-    """What a Ready asks for but its messages, which are noted when they leave, on one line."""
-    words = [f"hands out {ready.hard_state or 'no state'}, must sync {ready.must_sync}"]
+    """Format a Ready on one line, omitting its messages, which are logged when sent."""
+    words = [f"Ready: {ready.hard_state or 'no state'}, must sync {ready.must_sync}"]
     words += [str(ready.soft_state)] if ready.soft_state is not None else []
     words += [f"snapshot {ready.snapshot.index}/{ready.snapshot.term}"] if ready.snapshot is not None else []
     for name, entries in (("entries", ready.entries), ("committed", ready.committed)):
@@ -59,7 +61,7 @@ def brief_ready(ready: Ready) -> str:
 
 
 def brief(message: Message) -> str:
-    """A message on one line, without what is empty."""
+    """Format a Raft message on one line, omitting empty fields."""
     words = [f"{message.type.name} {message.sender}->{message.to} term {message.term}"]
     for name in ("log_term", "index", "commit", "reject", "reject_hint", "context"):
         value = getattr(message, name)
