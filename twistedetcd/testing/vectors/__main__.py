@@ -14,22 +14,22 @@ _USAGE_ERROR = 2
 
 
 def parser() -> argparse.ArgumentParser:
-    """The options."""
+    """Return the command-line parser."""
     options = argparse.ArgumentParser(
         prog="python -m twistedetcd.testing.vectors",
-        description="Replay raft conversations, and compare what raft says letter for letter.  The exit "
+        description="Replay Raft test vectors and compare the actual with the expected output.  The exit "
         "status is 0 if all files pass, 1 if one failed, 2 if there is nothing to replay.",
     )
-    options.add_argument("directories", nargs="+", type=Path, metavar="DIR", help="where *.txt files are")
+    options.add_argument("directories", nargs="+", type=Path, metavar="DIR", help="directory of *.txt files")
     options.add_argument(
-        "--rewrite", action="store_true", help="write what raft says into the files; review the difference"
+        "--rewrite", action="store_true", help="replace the expected output in each file; review the diff"
     )
     return options
 
 
 def find(directories: Iterable[Path]) -> list[Path]:
     """
-    The files below the directories, those of each in the order of their names.
+    Return the ``*.txt`` files under each directory, sorted by path within each.
 
     Raises:
         VectorError: A directory is missing or holds no file.
@@ -46,7 +46,7 @@ def find(directories: Iterable[Path]) -> list[Path]:
 
 
 def check(path: Path) -> str | None:
-    """Why a file fails; ``None`` if it passes."""
+    """Replay a test file and return a description of its failure, or ``None`` if it passes."""
     try:
         failure = replay(path.read_text(encoding="utf-8"))
     except (OSError, UnicodeDecodeError, VectorError) as error:
@@ -64,7 +64,7 @@ def _rewrite(path: Path) -> str | None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Returns the exit status."""
+    """Replay or rewrite the test files selected on the command line, and return the exit status."""
     options = parser().parse_args(arguments)
     try:
         files = find(options.directories)

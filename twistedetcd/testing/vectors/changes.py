@@ -1,4 +1,4 @@
-"""Files about one configuration, and what changes make of it."""
+"""Test vectors for Raft configuration changes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ COMMANDS = frozenset({"simple", "enter-joint", "leave-joint"})
 
 
 class Changes:
-    """Runs the directives of one file."""
+    """The runner for one file of configuration change directives."""
 
     def __init__(self) -> None:
         self._configuration = ConfState()
@@ -23,7 +23,7 @@ class Changes:
         self._last = 0
 
     def handle(self, directive: Directive) -> str:
-        """Return the configuration from now on and the progress of all members, or why nothing changed."""
+        """Apply a change and return the new configuration and member progress, or the error text."""
         try:
             return self._change(directive)
         except (CommandError, ConfChangeError, InvariantError) as error:

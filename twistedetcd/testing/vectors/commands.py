@@ -1,4 +1,4 @@
-"""The commands of a cluster file: one table, and those that fit in a line or two."""
+"""Test vectors for cluster interactions: the command table and the simple commands."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ Command: TypeAlias = Callable[[Environment, Directive], None]
 
 
 class Cluster:
-    """Runs the directives of one file."""
+    """The runner for one file of cluster interaction directives."""
 
     def __init__(self) -> None:
         self._environment = Environment()
 
     def handle(self, directive: Directive) -> str:
-        """What the directive prints: its output, then its error; ``ok`` when there is neither."""
+        """Run a directive and return its output followed by any error, or ``ok`` if there is neither."""
         output = self._environment.output
         output.take()
         try:
@@ -40,16 +40,16 @@ class Cluster:
 
 
 def _breakpoint(environment: Environment, directive: Directive) -> None:
-    """``_breakpoint``: nothing; a place for a debugger to stop at."""
+    """``_breakpoint``: do nothing; set a debugger breakpoint here."""
 
 
 def _campaign(environment: Environment, directive: Directive) -> None:
-    """``campaign ID``"""
+    """``campaign ID``: start an election on a node."""
     environment.node(directive.first_id()).raft.campaign()
 
 
 def _compact(environment: Environment, directive: Directive) -> None:
-    """``compact ID INDEX``"""
+    """``compact ID INDEX``: compact a node's log and print the remaining entries."""
     id, index = _pair(directive)
     node = environment.node(id)
     node.storage.compact(index)
@@ -57,19 +57,19 @@ def _compact(environment: Environment, directive: Directive) -> None:
 
 
 def _forget_leader(environment: Environment, directive: Directive) -> None:
-    """``forget-leader ID``"""
+    """``forget-leader ID``: make a node forget its current leader."""
     environment.node(directive.first_id()).raft.forget_leader()
 
 
 def _log_level(environment: Environment, directive: Directive) -> None:
-    """``log-level LEVEL``"""
+    """``log-level LEVEL``: set the minimum level of the Raft log lines that are printed."""
     if not directive.arguments:
         raise VectorError("log-level needs a level")
     environment.output.set_level(directive.arguments[0].key)
 
 
 def _raft_log(environment: Environment, directive: Directive) -> None:
-    """``raft-log ID``: what the storage holds."""
+    """``raft-log ID``: print the entries in a node's storage."""
     _print_log(environment, environment.node(directive.first_id()))
 
 
@@ -83,7 +83,7 @@ def _print_log(environment: Environment, node: Node) -> None:
 
 
 def _raft_state(environment: Environment, directive: Directive) -> None:
-    """``raft-state``: every node's role, whether it votes, its term and leader."""
+    """``raft-state``: print each node's role, voter status, term and leader."""
     for node in environment.nodes:
         status = node.raft.status()
         voters = (*status.configuration.voters, *status.configuration.voters_outgoing)
@@ -94,14 +94,14 @@ def _raft_state(environment: Environment, directive: Directive) -> None:
 
 
 def _read_index(environment: Environment, directive: Directive) -> None:
-    """``read-index ID WORD``: ask for an index to read at."""
+    """``read-index ID WORD``: send a ReadIndex request with WORD as its context."""
     if len(directive.arguments) != 2:
         raise VectorError("read-index needs a node and a word")
     environment.node(directive.first_id()).raft.read_index(directive.arguments[1].key.encode())
 
 
 def _report_snapshot(environment: Environment, directive: Directive) -> None:
-    """``report-snapshot ID TO status=finish|failure``"""
+    """``report-snapshot ID TO status=finish|failure``: report the outcome of a snapshot transfer."""
     id, to = _pair(directive)
     [*statuses] = [value for key, value in directive.options() if key == "status"]
     if statuses not in (["finish"], ["failure"]):
@@ -110,7 +110,7 @@ def _report_snapshot(environment: Environment, directive: Directive) -> None:
 
 
 def _report_unreachable(environment: Environment, directive: Directive) -> None:
-    """``report-unreachable ID TO``"""
+    """``report-unreachable ID TO``: report to node ID that node TO is unreachable."""
     if len(directive.ids()) != 2:
         raise CommandError(
             "must specify exactly two node indexes: node on which to report, and reported node"
@@ -120,36 +120,36 @@ def _report_unreachable(environment: Environment, directive: Directive) -> None:
 
 
 def _set_randomized_election_timeout(environment: Environment, directive: Directive) -> None:
-    """``set-randomized-election-timeout ID timeout=TICKS``: until the next reset."""
+    """``set-randomized-election-timeout ID timeout=TICKS``: override the timeout until its next reset."""
     timeouts = [number(value) for key, value in directive.options() if key == "timeout"]
     if len(timeouts) != 1:
         raise VectorError("set-randomized-election-timeout needs timeout=TICKS")
-    # The only access to raft's inner state: no driver may change what was drawn.
+    # The only use of Raft's private state: the public API deliberately cannot set this timeout.
     environment.node(directive.first_id()).raft._raft.randomized_election_ticks = timeouts[0]
 
 
 def _status(environment: Environment, directive: Directive) -> None:
-    """``status ID``: what a leader knows of all members."""
+    """``status ID``: print the leader's replication progress for each member."""
     for id, progress in environment.node(directive.first_id()).raft.status().progress.items():
         environment.output.write(f"{id}: {progress}\n")
 
 
 def _tick_election(environment: Environment, directive: Directive) -> None:
-    """``tick-election ID``: an election timeout passes."""
+    """``tick-election ID``: tick a node through one election timeout."""
     raft = environment.node(directive.first_id()).raft
     for _ in range(raft.config.election_ticks):
         raft.tick()
 
 
 def _tick_heartbeat(environment: Environment, directive: Directive) -> None:
-    """``tick-heartbeat ID``: the time between two heartbeats passes."""
+    """``tick-heartbeat ID``: tick a node through one heartbeat interval."""
     raft = environment.node(directive.first_id()).raft
     for _ in range(raft.config.heartbeat_ticks):
         raft.tick()
 
 
 def _transfer_leadership(environment: Environment, directive: Directive) -> None:
-    """``transfer-leadership from=ID to=ID``"""
+    """``transfer-leadership from=ID to=ID``: start a leadership transfer."""
     ends = {key: number(value) for key, value in directive.options()}
     if ends.keys() != {"from", "to"}:
         raise VectorError("transfer-leadership needs from=ID and to=ID")

@@ -1,4 +1,4 @@
-"""Delivers messages, and lets the cluster settle."""
+"""Test vector commands that deliver messages and run the cluster until it is idle."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _ROUNDS_MAX = 10_000
 
 
 def deliver_msgs(environment: Environment, directive: Directive) -> None:
-    """``deliver-msgs [ID ...] [drop=(ID, ...)] [type=MsgX]``"""
+    """``deliver-msgs [ID ...] [drop=(ID, ...)] [type=MsgX]``: deliver or drop in-flight messages."""
     recipients: list[tuple[int, bool]] = []
     kind = None
     for argument in directive.arguments:
@@ -43,7 +43,7 @@ def deliver_msgs(environment: Environment, directive: Directive) -> None:
 def _deliver(
     environment: Environment, to: int, kind: MessageType | None = None, *, drop: bool = False
 ) -> int:
-    """Deliver or drop all that is under way to a node; how many messages that were."""
+    """Deliver or drop the in-flight messages to a node, and return their count."""
     messages = environment.take_messages(to, kind, local=not drop)
     for message in messages:
         environment.output.write(("dropped: " if drop else "") + message_text(message) + "\n")
@@ -57,7 +57,7 @@ def _deliver(
 
 
 def send_snapshot(environment: Environment, directive: Directive) -> None:
-    """``send-snapshot FROM TO``: what a leader would send, whatever it knows of the other node."""
+    """``send-snapshot FROM TO``: queue a snapshot message, regardless of the recipient's progress."""
     ids = directive.ids()
     if len(ids) != 2:
         raise VectorError("send-snapshot needs two nodes")
@@ -69,7 +69,7 @@ def send_snapshot(environment: Environment, directive: Directive) -> None:
 
 
 def stabilize(environment: Environment, directive: Directive) -> None:
-    """``stabilize [ID ...] [log-level=LEVEL]``: go on until none of the nodes has anything to do."""
+    """``stabilize [ID ...] [log-level=LEVEL]``: process work and messages until the nodes are idle."""
     with environment.output.level_kept():
         for key, value in directive.options():
             if key != "log-level":
@@ -83,7 +83,7 @@ def stabilize(environment: Environment, directive: Directive) -> None:
 
 
 def _round(environment: Environment, nodes: list[Node]) -> bool:
-    """One turn of each kind of work for each node; whether there was any."""
+    """Process each node's Ready, messages and storage queues once; return whether there was any work."""
     output, active = environment.output, False
     for node in nodes:
         if node.raft.has_ready():

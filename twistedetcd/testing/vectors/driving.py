@@ -1,4 +1,4 @@
-"""The driver of a node: what is done with a Ready, at once or on two storage threads of its own."""
+"""Ready handling for test vector nodes, synchronously or on simulated append and apply threads."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from twistedetcd.testing.vectors.syntax import CommandError, Directive
 
 
 def process_ready(environment: Environment, directive: Directive) -> None:
-    """``process-ready ID ...``"""
+    """``process-ready ID ...``: handle one Ready on each node."""
     _each(environment, directive, "handling Ready", handle_ready)
 
 
 def process_append_thread(environment: Environment, directive: Directive) -> None:
-    """``process-append-thread ID ...``"""
+    """``process-append-thread ID ...``: process one queued storage append on each node."""
     _each(environment, directive, "processing append thread", work_append_thread)
 
 
 def process_apply_thread(environment: Environment, directive: Directive) -> None:
-    """``process-apply-thread ID ...``"""
+    """``process-apply-thread ID ...``: process one queued batch of committed entries on each node."""
     _each(environment, directive, "processing apply thread", work_apply_thread)
 
 
@@ -41,7 +41,7 @@ def _each(
 
 
 def handle_ready(environment: Environment, node: Node) -> None:
-    """Carry out one Ready, even an empty one; its messages are under way before it is advanced."""
+    """Print and process one Ready, even an empty one, queueing its messages before advancing."""
     ready = node.raft.ready()
     environment.output.write(ready_text(ready))
     if not node.asynchronous:
@@ -59,7 +59,7 @@ def handle_ready(environment: Environment, node: Node) -> None:
 
 
 def work_append_thread(environment: Environment, node: Node) -> None:
-    """Save what the oldest append message asks for, and send its answers."""
+    """Persist the oldest queued storage append message and send its responses."""
     if not node.append_work:
         environment.output.write("no append work to perform")
         return
@@ -72,17 +72,17 @@ def work_append_thread(environment: Environment, node: Node) -> None:
 
 
 def work_apply_thread(environment: Environment, node: Node) -> None:
-    """Apply what the oldest apply message asks for, and send its answer."""
+    """Apply the entries of the oldest queued storage apply message and send its response."""
     if not node.apply_work:
         environment.output.write("no apply work to perform")
         return
     _work(environment, node.apply_work.popleft(), lambda message: _apply(node, message.entries))
 
 
-def _work(environment: Environment, message: Message, carry_out: Callable[[Message], None]) -> None:
+def _work(environment: Environment, message: Message, process: Callable[[Message], None]) -> None:
     output = environment.output
     output.write(f"Processing:\n{message_text(message._replace(responses=()))}\n")
-    carry_out(message)
+    process(message)
     output.write("Responses:\n")
     for response in message.responses:
         output.write(f"{message_text(response)}\n")
@@ -101,7 +101,7 @@ def _save(node: Node, state: HardState | None, entries: Sequence[Entry], snapsho
 
 
 def _apply(node: Node, entries: Sequence[Entry]) -> None:
-    """The replicated state is all data so far, joined; every entry leaves a snapshot of it."""
+    """Apply entries by appending their data to the state, and record a snapshot after each."""
     history = node.storage.history
     for entry in entries:
         last = history[-1]

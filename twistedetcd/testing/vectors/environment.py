@@ -1,4 +1,4 @@
-"""What a file's commands act on: the nodes, the messages under way between them, and what is printed."""
+"""The state that test vector commands act on: nodes, in-flight messages and captured output."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _QUIET = LEVELS.index("NONE")
 
 
 class Output:
-    """Text on its way to be compared.  A level keeps back what is less important; NONE keeps back all."""
+    """A buffer of command output, filtered by log level; level NONE suppresses all output."""
 
     def __init__(self) -> None:
         self._level = 0
@@ -25,12 +25,12 @@ class Output:
 
     @property
     def quiet(self) -> bool:
-        """Whether nothing at all is written."""
+        """Whether all output is suppressed."""
         return self._level == _QUIET
 
     def set_level(self, name: str) -> None:
         """
-        Write only what is at least as important, until told otherwise.
+        Set the minimum log level to capture.
 
         Raises:
             CommandError: There is no such level.
@@ -41,7 +41,7 @@ class Output:
 
     @contextmanager
     def level_kept(self) -> Iterator[None]:
-        """Whatever level is set inside, afterwards it is the one of before."""
+        """Restore the current log level when the context exits."""
         level = self._level
         try:
             yield
@@ -49,18 +49,18 @@ class Output:
             self._level = level
 
     def write(self, text: str) -> None:
-        """Print, as it is."""
+        """Append text verbatim, unless output is suppressed."""
         if not self.quiet:
             self._parts.append(text)
 
     def trace(self, level: str, text: str, /, **fields: object) -> None:
-        """Raft's trace hook."""
+        """Capture a Raft trace line if it is at or above the current log level."""
         if LEVELS.index(level) >= self._level:
             self.write(f"{level} {text.format(**fields)}\n")
 
     @contextmanager
     def indented(self) -> Iterator[None]:
-        """What is written inside comes out two columns to the right, each line with its end."""
+        """Indent output written within the context by two spaces, ending each line with a newline."""
         outer, self._parts = self._parts, []
         try:
             yield
@@ -71,26 +71,26 @@ class Output:
                 self.write(f"  {line}\n")
 
     def take(self) -> str:
-        """All that was written since the last time."""
+        """Return the buffered output and clear the buffer."""
         text, self._parts = "".join(self._parts), []
         return text
 
 
 class HistoryStorage(MemoryStorage):
-    """A log in memory whose snapshot is always of the newest applied state."""
+    """In-memory Raft storage whose snapshot always reflects the last applied entry."""
 
     def __init__(self, first: Snapshot) -> None:
         super().__init__()
         self.history = [first]
 
     def snapshot(self) -> Snapshot:
-        """The state after the last applied entry."""
+        """Return a snapshot of the state after the last applied entry."""
         return self.history[-1]
 
 
 @dataclass(slots=True)
 class Node:
-    """A member with its storage, and the work of its two storage threads."""
+    """A Raft node with its storage and the queues of its append and apply threads."""
 
     raft: RawNode
     storage: HistoryStorage
@@ -100,33 +100,33 @@ class Node:
 
     @property
     def id(self) -> int:
-        """The node's number, from 1."""
+        """The node's Raft ID, starting at 1."""
         return self.raft.id
 
 
 @dataclass(slots=True)
 class Environment:
-    """The environment of one file."""
+    """The nodes, in-flight messages and output of one test file."""
 
     nodes: list[Node] = field(default_factory=list)
     messages: list[Message] = field(default_factory=list)
-    """Sent and not delivered yet, oldest first."""
+    """In-flight messages, oldest first."""
     output: Output = field(default_factory=Output)
 
     def node(self, id: int) -> Node:
-        """The node with that number."""
+        """Return the node with this ID, or raise `VectorError`."""
         if not 1 <= id <= len(self.nodes):
             raise VectorError(f"there is no node {id}")
         return self.nodes[id - 1]
 
     def take_messages(self, to: int, kind: MessageType | None = None, *, local: bool = True) -> list[Message]:
         """
-        Take the messages to one node off the network.
+        Remove and return the in-flight messages addressed to a node.
 
         Args:
-            to: The node.
-            kind: Only those of this type.
-            local: Those too that never go over a network.
+            to: The recipient's ID.
+            kind: If given, take only messages of this type.
+            local: Whether to include self-addressed and storage thread messages.
         """
         taken, left = list[Message](), list[Message]()
         for message in self.messages:

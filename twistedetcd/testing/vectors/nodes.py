@@ -1,4 +1,4 @@
-"""``add-nodes``: new nodes, empty or with the configuration that a snapshot gives them."""
+"""The ``add-nodes`` command, which creates nodes that are empty or bootstrapped from a snapshot."""
 
 from __future__ import annotations
 
@@ -34,13 +34,13 @@ _OPTIONS: dict[str, tuple[str, Callable[[str], Any]]] = {
     "prevote": ("pre_vote", boolean),
     "step-down-on-removal": ("step_down_on_removal", boolean),
 }
-"""What a file calls an option, and its field of `Config`."""
+"""The `Config` field and value parser for each ``add-nodes`` option."""
 _READS = {"safe": False, "lease-based": True}
 
 
 @dataclass(slots=True)
 class _Template:
-    """What the options say of every new node."""
+    """The settings shared by all nodes of one ``add-nodes`` command."""
 
     config: dict[str, Any] = field(default_factory=lambda: dict(_DEFAULTS))
     voters: list[int] = field(default_factory=list)
@@ -68,7 +68,7 @@ class _Template:
             raise VectorError(f"add-nodes has no option {key}")
 
     def snapshot(self) -> Snapshot:
-        """What the nodes begin with, perhaps nothing."""
+        """Return the nodes' initial snapshot, which may be empty."""
         conf_state = ConfState(tuple(self.voters), tuple(self.learners))
         snapshot = Snapshot(self.index, 0, conf_state, self.content)
         if snapshot == Snapshot():
@@ -79,7 +79,7 @@ class _Template:
 
 
 def add_nodes(environment: Environment, directive: Directive) -> None:
-    """``add-nodes N [OPTION=VALUE ...]``"""
+    """``add-nodes N [OPTION=VALUE ...]``: add N nodes with the given settings."""
     template = _Template()
     for key, value in directive.options():
         template.take(key, value)

@@ -1,4 +1,4 @@
-"""Proposals, and changes of membership written as ``v1 l2 r3 u4``."""
+"""Test vector commands that propose entries and membership changes (written as ``v1 l2 r3 u4``)."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ _TRANSITIONS = {
 
 def parse_changes(text: str) -> tuple[ConfChangeSingle, ...]:
     """
-    The changes that the tokens of a directive's input ask for.
+    Parse tokens such as ``v1 l2 r3 u4`` (add voter, add learner, remove, update) into changes.
 
     Raises:
-        CommandError: A token is none.
+        CommandError: A token is malformed.
     """
     changes = []
     for token in text.strip().split(" ") if text.strip() else ():
@@ -43,14 +43,14 @@ def parse_changes(text: str) -> tuple[ConfChangeSingle, ...]:
 
 
 def propose(environment: Environment, directive: Directive) -> None:
-    """``propose ID WORD``"""
+    """``propose ID WORD``: propose an entry with WORD as its data."""
     if len(directive.arguments) != 2 or directive.arguments[1].values:
         raise VectorError("propose needs a node and one word")
     environment.node(directive.first_id()).raft.propose([directive.arguments[1].key.encode()])
 
 
 def propose_conf_change(environment: Environment, directive: Directive) -> None:
-    """``propose-conf-change ID [v1=BOOL] [transition=auto|implicit|explicit]``; the input is the changes."""
+    """``propose-conf-change ID [v1=BOOL] [transition=auto|implicit|explicit]``: propose the input changes."""
     node = environment.node(directive.first_id())
     old, transition = False, ConfChangeTransition.AUTO
     for key, value in directive.options():

@@ -1,4 +1,4 @@
-"""Files about quorums: what is committed, and how a vote stands."""
+"""Test vectors for quorum calculations: commit indexes and vote results."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ _T = TypeVar("_T")
 
 
 class Quorums:
-    """Runs the directives of one file; each stands alone."""
+    """The runner for one file of quorum directives, which are independent of each other."""
 
     def handle(self, directive: Directive) -> str:
-        """The table and the index, or the result of the vote."""
+        """Run a ``committed`` or ``vote`` directive and return its output."""
         try:
             if directive.command == "committed":
                 return _committed(directive)
@@ -43,7 +43,7 @@ class Quorums:
 
 
 def _halves(directive: Directive) -> tuple[list[int], list[int] | None, list[str]]:
-    """The two configurations, the second ``None`` unless joint; and the values."""
+    """Return a directive's voters, its second voter set (``None`` unless joint) and its values."""
     first: list[int] = []
     second: list[int] | None = None
     values: list[str] = []
@@ -60,7 +60,7 @@ def _halves(directive: Directive) -> tuple[list[int], list[int] | None, list[str
 
 
 def _assigned(ids: Sequence[int], values: Sequence[_T | None]) -> dict[int, _T]:
-    """Each value to its id, in the order in which the ids come first."""
+    """Map voter IDs to values in order of first appearance, omitting ``None`` values."""
     distinct = list(dict.fromkeys(ids))
     if len(distinct) != len(values):
         raise CommandError(f"error: mismatched input for voters {distinct}: {len(values)} values")
@@ -83,7 +83,7 @@ def _committed(directive: Directive) -> str:
 
 
 def _checked(voters: Sequence[int], known: Mapping[int, int], index: int) -> list[str]:
-    """The same index by other ways; a line for each way that disagrees."""
+    """Cross-check the commit index by other methods; return a line for each that disagrees."""
     lower = {id: (min(known.values()) if held < index else held) for id, held in known.items()}
     ways = {
         "counting": _counted(voters, known),
@@ -95,7 +95,7 @@ def _checked(voters: Sequence[int], known: Mapping[int, int], index: int) -> lis
 
 
 def _counted(voters: Sequence[int], known: Mapping[int, int]) -> int:
-    """The greatest index that more than half hold, found by trying each."""
+    """Return the highest index acknowledged by a majority, computed by brute force."""
     if not voters:
         return INFINITE
     held = [known.get(voter, 0) for voter in voters]
@@ -110,7 +110,7 @@ def _positive(text: str) -> int:
 
 
 def _table(ids: Sequence[int], known: Mapping[int, int]) -> str:
-    """One row an id: how many others it is ahead of as a bar, and its index."""
+    """Format one row per voter, with its index and a bar that shows how many voters it is ahead of."""
     if not ids:
         return "<empty majority quorum>"
     bars: dict[int, int] = {}

@@ -1,4 +1,4 @@
-"""Raft's values as the files print them.  Ids in messages are hex, all other numbers are decimal."""
+"""Text formats of Raft values in test vectors.  IDs in messages are hex; other numbers are decimal."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _CHANGE_LETTERS = ("v", "r", "u", "l")
 
 
 def ready_text(ready: Ready) -> str:
-    """A Ready: the parts it has, in the order of the struct in etcd's raft."""
+    """Format a Ready's non-empty fields, in the field order of etcd's ``raft.Ready``."""
     parts = []
     if ready.soft_state is not None:
         parts.append(f"Lead:{ready.soft_state.lead} State:{role_name(ready.soft_state.role)}")
@@ -53,7 +53,7 @@ def ready_text(ready: Ready) -> str:
 
 
 def message_text(message: Message, indent: str = "") -> str:
-    """A message, without a newline at its end; ``indent`` goes before each of its lines."""
+    """Format a Raft message without a trailing newline, prefixing each line with ``indent``."""
     words = [
         f"{indent}{_id_text(message.sender)}->{_id_text(message.to)} {message_name(message.type)}",
         f"Term:{message.term}",
@@ -80,7 +80,7 @@ def message_text(message: Message, indent: str = "") -> str:
 
 
 def entry_text(entry: Entry) -> str:
-    """An entry: its data in quotes, or the change it stands for."""
+    """Format a log entry with its quoted data or its decoded configuration change."""
     kind = EntryType(entry.type)
     if kind is EntryType.NORMAL:
         payload = quoted(entry.data)

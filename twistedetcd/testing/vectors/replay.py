@@ -1,4 +1,4 @@
-"""One file, replayed: every directive is carried out, and what it prints is compared."""
+"""Replay of a test vector file: run each directive and compare its output with the expected text."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ from twistedetcd.testing.vectors.syntax import SEPARATOR, Directive, VectorError
 
 
 class Failure(NamedTuple):
-    """Where a file and raft part company."""
+    """The first mismatch between a test file's expected output and the actual output."""
 
     line: int
-    """The line of the file, from 1."""
+    """The 1-based line number of the mismatch."""
     expected: str
-    """The line that the file has there; empty when it has none."""
+    """The expected line; empty if no more output was expected."""
     actual: str
-    """The line that raft gives instead, or why it gave none."""
+    """The actual output line, or the error that replaced it."""
 
     def __str__(self) -> str:
         return f"  expected: {self.expected}\n  actual:   {self.actual}"
 
 
 class Runner(Protocol):
-    """Carries out the directives of one file, from first to last."""
+    """An object that executes the directives of one test file in order."""
 
     def handle(self, directive: Directive) -> str:
-        """What the directive prints."""
+        """Run a directive and return its output."""
 
 
 def runner_for(directives: list[Directive]) -> Runner:
-    """The kind of file that the first known command belongs to."""
+    """Return a new runner for a test file, chosen by its first recognized command."""
     for directive in directives:
         if directive.command in quorums.COMMANDS:
             return quorums.Quorums()
@@ -45,7 +45,7 @@ def runner_for(directives: list[Directive]) -> Runner:
 
 def replay(text: str) -> Failure | None:
     """
-    Run one file up to its first difference.
+    Run a test vector file, stopping at the first mismatch.
 
     Args:
         text: The whole file.
@@ -54,11 +54,11 @@ def replay(text: str) -> Failure | None:
         The first line that differs; ``None`` when all is as expected.
 
     Raises:
-        VectorError: The file is malformed; the text names the line.
+        VectorError: The file is malformed; the message gives the line number.
     """
     directives = parse(text)
     if not directives:
-        raise VectorError("there is no directive in it")
+        raise VectorError("there is no directive in the file")
     runner = runner_for(directives)
     for directive in directives:
         actual = _handled(runner, directive)
@@ -68,7 +68,7 @@ def replay(text: str) -> Failure | None:
 
 
 def rewritten(text: str) -> str:
-    """The file with what raft prints in the place of what was expected."""
+    """Return a test file's text with each expected output replaced by the actual output."""
     lines = text.split("\n")
     directives = parse(text)
     runner, out, position = runner_for(directives), list[str](), 0

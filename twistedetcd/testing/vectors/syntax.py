@@ -1,4 +1,4 @@
-"""A file as text: directives, their arguments, and the words Go's parsers have for what is wrong with one."""
+"""Parser for test vector files, with Go's error texts for invalid numbers and booleans."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ _KEY = re.compile(r"[^ =]+")
 
 
 class VectorError(Exception):
-    """The file is malformed, or asks for what cannot be: the replay of it ends here."""
+    """A test vector file is malformed or has an invalid directive, so its replay is aborted."""
 
 
 class CommandError(Exception):
-    """A command was refused; its text is what the command prints."""
+    """A test vector command failed; the error text becomes the command's output."""
 
 
 @dataclass(frozen=True, slots=True)
 class Argument:
-    """``key``, ``key=value`` or ``key=(value, value)``."""
+    """A command argument: ``key``, ``key=value`` or ``key=(value, value)``."""
 
     key: str
     values: tuple[str, ...] = ()
@@ -31,38 +31,38 @@ class Argument:
 
 @dataclass(frozen=True, slots=True)
 class Directive:
-    """One command and what it must print."""
+    """One command in a test file, with its input and expected output."""
 
     command: str
     arguments: tuple[Argument, ...]
     input: str
     expected: str
     line: int
-    """Where the command stands, from 1."""
+    """The 1-based line number of the command."""
     separator_line: int
-    """Where its ``----`` stands."""
+    """The line number of the ``----`` separator."""
     end_line: int
-    """Where the last line of the block stands."""
+    """The line number at which the expected output ends."""
 
     def ids(self) -> list[int]:
-        """The arguments without a value, which name nodes."""
+        """Return the arguments that have no value, parsed as node IDs."""
         return [number(argument.key) for argument in self.arguments if not argument.values]
 
     def first_id(self) -> int:
-        """The node that the first argument names."""
+        """Return the first argument, parsed as a node ID."""
         if not self.arguments or self.arguments[0].values:
             raise VectorError(f"{self.command} needs the id of a node")
         return number(self.arguments[0].key)
 
     def options(self) -> Iterator[tuple[str, str]]:
-        """Every value, with its key, in the order of the line."""
+        """Yield a ``(key, value)`` pair for every argument value, in order."""
         for argument in self.arguments:
             for value in argument.values:
                 yield argument.key, value
 
 
 def number(text: str) -> int:
-    """A decimal number that fits 64 bits."""
+    """Parse an unsigned 64-bit decimal integer, or raise `VectorError`."""
     try:
         return parse_uint(text)
     except CommandError as error:
@@ -70,7 +70,7 @@ def number(text: str) -> int:
 
 
 def boolean(text: str) -> bool:
-    """A truth value in any of the spellings that Go takes."""
+    """Parse a boolean in any spelling that Go accepts, or raise `VectorError`."""
     try:
         return parse_bool(text)
     except CommandError as error:
@@ -78,7 +78,7 @@ def boolean(text: str) -> bool:
 
 
 def parse_uint(text: str) -> int:
-    """As `number`; the error is the one that Go would print."""
+    """Parse an unsigned 64-bit decimal integer, or raise `CommandError` with Go's error text."""
     if not (text.isascii() and text.isdecimal()):
         raise CommandError(f'strconv.ParseUint: parsing "{text}": invalid syntax')
     value = int(text)
@@ -88,7 +88,7 @@ def parse_uint(text: str) -> int:
 
 
 def parse_bool(text: str) -> bool:
-    """As `boolean`; the error is the one that Go would print."""
+    """Parse a boolean, or raise `CommandError` with Go's error text."""
     if text not in _TRUE | _FALSE:
         raise CommandError(f'strconv.ParseBool: parsing "{text}": invalid syntax')
     return text in _TRUE
@@ -96,10 +96,10 @@ def parse_bool(text: str) -> bool:
 
 def parse(text: str) -> list[Directive]:
     """
-    All directives of a file.
+    Parse the text of a test vector file into directives.
 
     Raises:
-        VectorError: A line that does not follow the format; the text names it.
+        VectorError: A line is malformed; the message gives its number.
     """
     lines = [line.removesuffix("\r") for line in text.split("\n")]
     if lines[-1] == "":
@@ -142,7 +142,7 @@ def _directive(lines: list[str], start: int) -> Directive:
 
 
 def _expected(lines: list[str], start: int) -> tuple[list[str], int]:
-    """The block from ``start`` on, and the position after it."""
+    """Return the expected-output block that begins at ``start``, and the position after it."""
     if start < len(lines) and lines[start] == SEPARATOR:
         for position in range(start + 1, len(lines) - 1):
             if lines[position] == lines[position + 1] == SEPARATOR:
@@ -169,7 +169,7 @@ def _words(line: str) -> tuple[str, tuple[Argument, ...]]:
 
 
 def _argument(text: str) -> tuple[Argument, str]:
-    """The first argument of ``text``, and what follows it."""
+    """Parse the first argument of ``text``; return it and the remaining text."""
     key = _KEY.match(text)
     if key is None:
         raise VectorError(f"no key before {text!r}")
@@ -187,7 +187,7 @@ def _argument(text: str) -> tuple[Argument, str]:
 
 
 def _list(text: str) -> tuple[tuple[str, ...], str]:
-    """The values in the parentheses that ``text`` begins with, and what follows them."""
+    """Parse a leading parenthesized list; return its values and the remaining text."""
     depth, start, values = 0, 1, []
     for position, letter in enumerate(text):
         depth += (letter == "(") - (letter == ")")
