@@ -18,7 +18,7 @@ class SimulatedClockTests(SynchronousTestCase):
         self.said: list[str] = []
 
     def test_contract(self) -> None:
-        """It is a reactor's clock, and its calls are a reactor's calls."""
+        """The clock and its delayed calls provide the reactor's interfaces."""
         verifyObject(IReactorTime, self.clock)
         verifyObject(IDelayedCall, self.clock.callLater(1, self.said.append, "a"))
 
@@ -30,7 +30,7 @@ class SimulatedClockTests(SynchronousTestCase):
         self.assertEqual(["a", "b", "c", "d"], self.said)
 
     def test_a_call_sees_its_own_time(self) -> None:
-        """What a call asks for later is later than the call."""
+        """A delay requested inside a call is measured from that call's time."""
         seen: list[float] = []
         self.clock.callLater(1, lambda: self.clock.callLater(1, lambda: seen.append(self.clock.seconds())))
         self.clock.advance(5)
@@ -48,7 +48,7 @@ class SimulatedClockTests(SynchronousTestCase):
         self.assertRaises(AlreadyCancelled, cancelled.reset, 1)
 
     def test_run_until_done(self) -> None:
-        """It stops at the moment it is so, and not later."""
+        """``run_until`` stops as soon as its condition holds."""
         for delay in (1, 2, 3):
             self.clock.callLater(delay, self.said.append, "x")
         self.assertTrue(self.clock.run_until(10, lambda: len(self.said) == 2))
@@ -75,7 +75,7 @@ class MachineClockTests(SynchronousTestCase):
         self.assertEqual(106.0, clock.seconds())
 
     def test_suspend(self) -> None:
-        """Suspended, nothing happens and the clock stands still; then it goes on from there, at its pace."""
+        """A suspended clock freezes and runs no calls, then continues at its own rate."""
         clock = MachineClock(self.world, rate=2.0, shown=100.0)
         clock.callLater(4, self.note)
         self.world.advance(1)
@@ -89,7 +89,7 @@ class MachineClockTests(SynchronousTestCase):
         self.assertEqual(106.0, clock.seconds())
 
     def test_pause(self) -> None:
-        """Paused, nothing happens; then all that was due does, at once."""
+        """A paused clock runs no calls, and runs all overdue ones when resumed."""
         clock = MachineClock(self.world)
         clock.callLater(1, self.note)
         clock.callLater(2, self.note)
@@ -102,7 +102,7 @@ class MachineClockTests(SynchronousTestCase):
         self.assertEqual([3.0, 3.0, 5.0], self.said)
 
     def test_soon(self) -> None:
-        """What comes in is heard at once, with what it leads to; not within a call, nor while paused."""
+        """External events run immediately, except during another call or a pause."""
         clock, heard = MachineClock(self.world), list[str]()
 
         def hear(text: str) -> None:
@@ -127,7 +127,7 @@ class MachineClockTests(SynchronousTestCase):
         self.assertEqual("e", heard[-1])
 
     def test_stop(self) -> None:
-        """Stopped, nothing happens any more, whatever is still asked for; who cleans up finds no fault."""
+        """A stopped clock runs no more calls, and cleanup code does not fail."""
         clock = MachineClock(self.world)
         pending = clock.callLater(1, self.note)
         clock.stop()

@@ -25,12 +25,12 @@ def test_three(etcd_cluster):
 
 
 class FaultTests(ClusterMixin, SynchronousTestCase):
-    """Three members, and what may happen to them."""
+    """Fault injection in a three-member cluster."""
 
     members = 3
 
     def test_crash(self) -> None:
-        """A call goes on at another member; what was put is there, also on the one that comes back."""
+        """Calls fail over after a crash, and the data survives, including on the restarted member."""
         client = self.cluster.client()
         self.cluster.result(client.put(b"a", b"1"))
         first = self.cluster.leader
@@ -43,7 +43,7 @@ class FaultTests(ClusterMixin, SynchronousTestCase):
         self.assertEqual([b"1", b"2"], [record.value for record in found.kvs])
 
     def test_partition(self) -> None:
-        """On the side of the few nothing is written; the others elect a leader."""
+        """The minority side of a partition cannot write, while the majority elects a leader."""
         few = self.cluster.leader
         client = self.cluster.client(call_seconds=5.0)
         self.cluster.partition([few, APPLICATION])
@@ -54,7 +54,7 @@ class FaultTests(ClusterMixin, SynchronousTestCase):
         self.cluster.result(client.put(b"a", b"2"))
 
     def test_pause(self) -> None:
-        """A member that does nothing is passed over."""
+        """The client fails over from a paused member."""
         watch = self.cluster.client().watch(b"a")
         self.cluster.result(watch.begun)
         busy = self.cluster.leader
@@ -75,9 +75,9 @@ class FaultTests(ClusterMixin, SynchronousTestCase):
         self.assertEqual(connections, self.cluster._network.ends)
 
     def test_waits_in_vain(self) -> None:
-        """Who waits for what never comes hears of it."""
+        """An unknown member name and an operation that never completes both raise clear errors."""
         self.assertRaisesRegex(ValueError, "m9", self.cluster.crash, "m9")
-        with self.assertRaisesRegex(AssertionError, "nothing has come of it within 5 s"):
+        with self.assertRaisesRegex(AssertionError, "the operation did not complete within 5 s"):
             self.cluster.result(Deferred(), 5.0)
 
 
@@ -85,7 +85,7 @@ class UserTests(SynchronousTestCase):
     """Members with flags, and users."""
 
     def test_user(self) -> None:
-        """A client may be somebody."""
+        """A client can authenticate as a user."""
         cluster = SimulatedCluster(flags=["--max-txn-ops=1"])
         self.addCleanup(cluster.close)
         call = cluster.client().channel.call
@@ -101,7 +101,7 @@ class UserTests(SynchronousTestCase):
 
 
 class FixtureTests(SynchronousTestCase):
-    """The same with pytest."""
+    """The ``etcd_cluster`` pytest fixture."""
 
     def test_fixture(self) -> None:
         """The fixture is there as soon as the package is installed."""

@@ -8,7 +8,7 @@ from twistedetcd.testing.snapshotter import SnapshotterKit
 
 
 class MemoryConformanceTests(SnapshotterKit, SynchronousTestCase):
-    """The contract."""
+    """`MemorySnapshotter` passes the conformance suite."""
 
     def make(self) -> MemorySnapshotter:
         return MemorySnapshotter()

@@ -1,4 +1,4 @@
-"""MemoryWAL: the log that other rooms are tested with."""
+"""`MemoryWAL`, the WAL test double."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from twistedetcd.wire import SnapshotRecord
 
 
 class MemoryConformanceTests(WALKit, SynchronousTestCase):
-    """The contract."""
+    """`MemoryWAL` passes the conformance suite."""
 
     def make(self) -> MemoryWAL:
         return MemoryWAL()
@@ -21,10 +21,10 @@ class MemoryConformanceTests(WALKit, SynchronousTestCase):
 
 
 class MemoryWALTests(SynchronousTestCase):
-    """It shows what was asked of it."""
+    """`MemoryWAL` records its calls."""
 
     def test_saves(self) -> None:
-        """Every save is remembered as it came, and counts with its bytes."""
+        """Every save is recorded and counts towards the WAL's size."""
         wal = MemoryWAL()
         first = [Entry(1, index, b"x") for index in (1, 2, 3)]
         self.successResultOf(wal.save(HardState(1, 1, 0), first))
@@ -33,7 +33,7 @@ class MemoryWALTests(SynchronousTestCase):
         self.assertEqual(3 * 9 + 6, wal.size_bytes)
 
     def test_snapshots(self) -> None:
-        """Snapshot records, releases and cuts are remembered."""
+        """Snapshot records, releases and cuts are recorded."""
         wal = MemoryWAL()
         self.successResultOf(wal.save_snapshot(5, 1, ConfState((1,))))
         wal.release_to(5)

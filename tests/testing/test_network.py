@@ -17,7 +17,7 @@ from twistedetcd.testing.receiver import RecordingReceiver
 
 
 class SimulatedTransportTests(PeerTransportKit, SynchronousTestCase):
-    """It keeps the contract as long as nothing is wrong with the network."""
+    """Without faults, the simulated transport passes the conformance suite."""
 
     closed_seconds = 0.5
 
@@ -56,7 +56,7 @@ class SimulatedTransportTests(PeerTransportKit, SynchronousTestCase):
 
 
 class FaultTests(SynchronousTestCase):
-    """What may happen to a message."""
+    """Network fault injection."""
 
     def setUp(self) -> None:
         self.clock = SimulatedClock()
@@ -75,7 +75,7 @@ class FaultTests(SynchronousTestCase):
         return [message.index for message in self.receivers[member].messages]
 
     def test_drop(self) -> None:
-        """Some are lost; the sender hears, not for each of them, that somebody is unreachable."""
+        """Dropped messages cause rate-limited reports that the peer is unreachable."""
         self.network.faults = Faults(drop=0.3)
         self.send()
         self.clock.advance(1.0)
@@ -84,7 +84,7 @@ class FaultTests(SynchronousTestCase):
         self.assertEqual([TWO], self.receivers[ONE].lost)
 
     def test_duplicate(self) -> None:
-        """Some come twice, but never what raft would do twice."""
+        """Messages are duplicated, except those that Raft would act on twice."""
         self.network.faults = Faults(duplicate=0.3)
         self.send()
         self.send(kind=MessageType.PROP, sender=TWO)
@@ -94,7 +94,7 @@ class FaultTests(SynchronousTestCase):
         self.assertEqual(list(range(100)), self.arrived(ONE))
 
     def test_reorder(self) -> None:
-        """Some are overtaken, and none is lost."""
+        """Messages are reordered without being lost."""
         self.network.faults = Faults(reorder=0.3)
         self.send()
         self.clock.advance(1.0)
@@ -124,7 +124,7 @@ class FaultTests(SynchronousTestCase):
         self.assertEqual([0], self.arrived(TWO))
 
     def test_hold(self) -> None:
-        """A scene holds what it likes, and lets it go in its own time."""
+        """A scenario can hold selected packets and release them later."""
 
         def wanted(packet: Packet) -> bool:
             return packet.message is not None and packet.message.index > 1
@@ -143,7 +143,7 @@ class FaultTests(SynchronousTestCase):
         self.assertEqual([0, 1, 2, 3, 0, 1, 2, 3, 4], self.arrived())
 
     def test_silence(self) -> None:
-        """A member that is silent hears all; what it said meanwhile comes later, and is not lost."""
+        """A silenced member still receives, and its own messages are delayed rather than lost."""
         self.network.silence(ONE, 3.0)
         self.send(3)
         self.clock.advance(2.9)
@@ -155,7 +155,7 @@ class FaultTests(SynchronousTestCase):
         self.assertEqual([0, 1, 2], self.arrived())
 
     def test_slow_names(self) -> None:
-        """A member that starts is found late, and finds the others late."""
+        """Name lookup delays traffic to and from a member that has just started."""
         self.network.lookup_seconds = 3.0
         self.network.detach(TWO, self.transports[TWO])
         self.transports[TWO] = self.network.transport(TWO)
@@ -169,7 +169,7 @@ class FaultTests(SynchronousTestCase):
         self.assertEqual(([0, 1, 2], [7]), (self.arrived(), self.arrived(ONE)))
 
     def test_crash(self) -> None:
-        """What is on its way to a member that dies does not reach its next life."""
+        """Packets in flight to a stopped member are not delivered after it restarts."""
         self.send(5)
         self.network.detach(TWO, self.transports[TWO])
         again = self.network.transport(TWO)
@@ -181,7 +181,7 @@ class FaultTests(SynchronousTestCase):
         self.assertEqual(5, len(self.arrived()))
 
     def test_paused(self) -> None:
-        """A member that is paused takes its messages when it goes on, as many as there is room for."""
+        """A paused member receives its messages when it resumes, up to the lane's capacity."""
         clock = MachineClock(self.clock)
         self.network.detach(TWO, self.transports[TWO])
         self.network.transport(TWO, clock).start(self.receivers[TWO])
@@ -194,7 +194,7 @@ class FaultTests(SynchronousTestCase):
         self.assertEqual(list(range(PACKETS_MAX)), self.arrived())
 
     def test_same_seed(self) -> None:
-        """The same seed loses the same."""
+        """The same seed drops the same packets."""
         runs = []
         for _ in range(2):
             self.setUp()

@@ -1,4 +1,4 @@
-"""SimulatedFiles keeps IFiles, and loses no more and no less than a real disk may."""
+"""SimulatedFiles implements IFiles, and loses no more and no less than a real disk may."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ A, B, C = (letter * SECTOR_BYTES for letter in (b"a", b"b", b"c"))
 
 
 class SimulatedConformanceTests(FilesKit, SynchronousTestCase):
-    """The contract."""
+    """`SimulatedFiles` passes the conformance suite."""
 
     def make_files(self) -> SimulatedFiles:
         return SimulatedFiles(Random(1))
 
 
 class CrashTests(SynchronousTestCase):
-    """What was synced stays; of the rest, every subset that makes sense may be left."""
+    """A crash keeps all synced data and any consistent subset of the rest."""
 
     def setUp(self) -> None:
         self.files = SimulatedFiles(Random(7))
@@ -122,7 +122,7 @@ class CrashTests(SynchronousTestCase):
         self.assertEqual({None, (), ("1",), ("2",), ("1", "2")}, found)
 
     def test_what_is_left(self) -> None:
-        """It is a disk of its own, without locks, and can be crashed itself; the first one goes on."""
+        """A crash returns an independent disk without locks, and leaves the original usable."""
         file = self.files.open("f", create=True)
         self.files.sync_directory(".")
         file.lock()
@@ -133,7 +133,7 @@ class CrashTests(SynchronousTestCase):
         self.assertEqual(0, file.size())
 
     def test_by_the_seed(self) -> None:
-        """The same seed loses the same; other seeds lose something else."""
+        """The seed determines which data a crash loses."""
         found = []
         for seed in (1, 1, 2, 3, 4):
             files = SimulatedFiles(Random(seed))
@@ -145,13 +145,13 @@ class CrashTests(SynchronousTestCase):
 
 
 class TroubleTests(SynchronousTestCase):
-    """What a disk does to us without a crash."""
+    """Disk faults other than crashes."""
 
     def setUp(self) -> None:
         self.files = SimulatedFiles(Random(1))
 
     def test_full(self) -> None:
-        """What fits is written, the rest is refused; removing makes room."""
+        """A write to a full disk is partial and fails; removing a file frees space."""
         self.files.capacity_bytes = 1000
         one, two = self.files.open("1", create=True), self.files.open("2", create=True)
         one.write(0, bytes(700))
@@ -167,7 +167,7 @@ class TroubleTests(SynchronousTestCase):
         self.assertEqual(0, self.files.free_bytes)
 
     def test_refuses(self) -> None:
-        """After so many changes, or by rule; reading goes on."""
+        """Errors can be injected after a number of changes or by a hook, while reads still succeed."""
         file = self.files.open("f", create=True)
         self.files.refuse_after(1)
         file.write(0, b"x")
@@ -178,7 +178,7 @@ class TroubleTests(SynchronousTestCase):
         self.assertEqual(b"x", self.files.open("f").read(0, 9))
 
     def test_slow(self) -> None:
-        """It adds up how long its operations would have taken, and waits for none of them."""
+        """The disk accumulates simulated latency without blocking."""
         self.files.seconds = lambda what, path: 1.5 if what == "sync" else 0.25
         file = self.files.open("f", create=True)
         file.write(0, b"x")

@@ -1,13 +1,14 @@
 """
-testing: what tests are made with, ours and yours.
+Test support for twistedetcd, its plugins and the applications that use it.
 
-- ``cluster``, ``fixtures``: members for the tests of an application;
-- ``backend``, ``wal``, ``files``, ``snapshotter``, ``peertransport``, ``channel``: conformance kits;
+- ``cluster``, ``fixtures``: an in-memory cluster for application tests;
+- ``applier``, ``backend``, ``wal``, ``files``, ``snapshotter``, ``peertransport``, ``channel``: conformance
+  suites;
 - ``simulated_files``, ``memory_wal``, ``memory_snapshots``, ``network``, ``memorynet``, ``peers``, ``clock``:
-  doubles;
-- ``simulation``: whole clusters with their clients and all that can go wrong; ``raftsim``: raft alone;
-- ``checks``: whether what clients saw keeps etcd's promises;
-- ``vectors``, ``fuzz``, ``bench``: conversations of raft, what nobody would send, and how fast it is.
+  test doubles;
+- ``simulation``: full clusters with clients and fault injection; ``raftsim``: the Raft core only;
+- ``checks``: verification of client histories against etcd's guarantees;
+- ``vectors``, ``fuzz``, ``bench``: Raft test vectors, fuzzers and benchmarks.
 
-Yours to change: anything but what ``docs/testing.md`` and the kits offer; people run their code with it.
+The conformance suites and everything described in ``docs/testing.md`` are public API and stay compatible.
 """

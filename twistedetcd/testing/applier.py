@@ -1,17 +1,17 @@
 """
-The conformance kit of `IApplier`, for links of the apply chain: one that passes it can be in every member.
+Conformance suite for `IApplier`: checks that an applier is safe to run in every member's apply chain.
 
-Mix it into a trial test case, and say how to make the link::
+Mix it into a trial test case and implement ``make``::
 
     from twisted.trial.unittest import SynchronousTestCase
     from twistedetcd.testing.applier import ApplierKit
 
-    class MyLinkTests(ApplierKit, SynchronousTestCase):
+    class MyApplierTests(ApplierKit, SynchronousTestCase):
         def make(self, following):
-            return MyLink(following, limit=100)
+            return MyApplier(following, limit=100)
 
-The kit puts requests of all kinds through the link.  Add those that the link is for, by
-`ApplierKit.requests`, and test what becomes of them yourself: the kit knows only what holds for every link.
+The suite applies requests of every kind.  Override `ApplierKit.requests` to add those that your applier
+handles, and test their results separately: the suite checks only the rules common to all appliers.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from twistedetcd.raft.types import Entry
 if TYPE_CHECKING:
     from twisted.trial.unittest import SynchronousTestCase as _Case
 else:
-    _Case = object  # so that trial does not take the kit itself for a test case
+    _Case = object  # keeps trial from collecting the suite itself
 
 MEMBERS_OWN = frozenset(
     {
@@ -54,12 +54,12 @@ MEMBERS_OWN = frozenset(
         kinds.LEASE_REVOKE,
     }
 )
-"""Kinds that members need to live, so that no link may refuse them."""
+"""Request kinds that members need in order to operate; no applier may reject them."""
 
 
 @implementer(IApplier)
 class RecordingApplier:
-    """The end of a chain that carries out nothing, and notes what reaches it."""
+    """A terminal applier that records requests without applying them."""
 
     def __init__(self) -> None:
         self.seen: list[Any] = []
@@ -70,7 +70,7 @@ class RecordingApplier:
 
 
 def requests_of_all_kinds() -> list[Request]:
-    """One request of each kind, most of them empty, and some puts and transactions."""
+    """Return an empty request of each kind, followed by two puts and a nested transaction."""
     put = PutRequest(key=b"k", value=b"v")
     nested = TxnRequest(failure=[RequestOp(request_put=PutRequest(key=b"n", value=bytes(5000)))])
     txn = TxnRequest(
@@ -92,55 +92,55 @@ def requests_of_all_kinds() -> list[Request]:
 
 
 class ApplierKit(_Case):
-    """Tests of a link; see the module's text."""
+    """Test case mixin that verifies an `IApplier` implementation."""
 
     def make(self, following: IApplier) -> IApplier:
-        """Return a new link before ``following``."""
+        """Return a new applier that delegates to ``following``."""
         raise NotImplementedError
 
     def requests(self) -> Sequence[Request]:
-        """Return what is put through the link, in this order."""
+        """Return the requests to apply, in order."""
         return requests_of_all_kinds()
 
     def put_through(self, requests: Sequence[Request], anew: bool = False) -> tuple[list[Any], list[Any]]:
         """
-        Put requests through a link.
+        Apply requests through the applier under test.
 
         Args:
-            requests: In the order of the log.
-            anew: Whether the link is made anew before each.
+            requests: The requests, in log order.
+            anew: Whether to create a new applier before each request.
 
         Returns:
-            What became of each, and what the store was told.
+            The response or error for each request, and the calls that reached the store.
         """
         store = RecordingApplier()
-        link = self.make(store)
+        applier = self.make(store)
         results: list[Any] = []
         for index, request in enumerate(requests, 1):
             if anew:
-                link = self.make(store)
+                applier = self.make(store)
             before = len(store.seen)
             try:
-                results.append(link.apply(request, Entry(1, index, b"")))
+                results.append(applier.apply(request, Entry(1, index, b"")))
             except EtcdError as error:
                 results.append((error.code, error.message))
                 self.assertEqual(before, len(store.seen), "a refused request must not reach the store")
         return results, store.seen
 
     def test_contract(self) -> None:
-        """The link must provide `IApplier`."""
+        """The applier must provide `IApplier`."""
         verifyObject(IApplier, self.make(RecordingApplier()))
 
     def test_same_everywhere(self) -> None:
-        """All members must come to the same results."""
+        """Two instances must produce the same results for the same requests."""
         self.assertEqual(self.put_through(self.requests()), self.put_through(self.requests()))
 
     def test_made_anew(self) -> None:
-        """A link that was made anew, as by a restart, must come to the same results as one that was not."""
+        """Recreating the applier between requests, as a restart does, must not change the results."""
         self.assertEqual(self.put_through(self.requests()), self.put_through(self.requests(), anew=True))
 
     def test_taken_apart(self) -> None:
-        """A transaction is taken apart where its client sent it, and must be treated alike everywhere."""
+        """A transaction must have the same result pre-parsed (on the proposing member) and as a protobuf."""
         for request in self.requests():
             if request.kind == kinds.TXN:
                 apart = request._replace(message=take_apart(request.message))
@@ -148,7 +148,7 @@ class ApplierKit(_Case):
                 self.assertEqual(results[0], results[1])
 
     def test_what_members_need(self) -> None:
-        """What the members themselves ask for must reach the store as it is."""
+        """Requests that members need in order to operate must reach the store unchanged."""
         own = [request for request in requests_of_all_kinds() if request.kind in MEMBERS_OWN]
         _, seen = self.put_through(own)
         self.assertEqual(own, [request for request, _ in seen])

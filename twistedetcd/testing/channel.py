@@ -1,7 +1,7 @@
 """
-The conformance kit of `IChannel`: a channel that passes it can carry an `EtcdClient`.
+Conformance suite for `IChannel`, the RPC transport of an `EtcdClient`.
 
-Mix it into a trial test case, and say how to make a channel to what a server serves::
+Mix it into a trial test case and implement ``make`` and ``advance``::
 
     from twisted.trial.unittest import SynchronousTestCase
     from twistedetcd.testing.channel import ChannelKit
@@ -10,9 +10,9 @@ Mix it into a trial test case, and say how to make a channel to what a server se
         def make(self, methods): ...
         def advance(self, seconds): ...
 
-The kit plays the server by its methods, and never waits: it calls `ChannelKit.advance`, in which a channel
-over simulated connections lets its clock go on and moves the bytes that wait.  Endpoints that are down,
-logging in and the like need tests of your own.
+The suite supplies the server's RPC handlers and never sleeps.  It calls `ChannelKit.advance`, which must
+advance the simulated clock and deliver pending bytes.  Endpoint failover, authentication and similar features
+need separate tests.
 """
 
 from __future__ import annotations
@@ -46,32 +46,32 @@ from twistedetcd.protocols.calls import Call, Method
 if TYPE_CHECKING:
     from twisted.trial.unittest import SynchronousTestCase as _Case
 else:
-    _Case = object  # so that trial does not take the kit itself for a test case
+    _Case = object  # keeps trial from collecting the suite itself
 
 RANGE, PUT, WATCH = "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"
 STEP_SECONDS = 0.01
-"""How much time the kit lets pass at once."""
+"""Simulated time between two polls of a condition."""
 PATIENCE_SECONDS = 5.0
-"""How long the kit waits for what must happen."""
+"""Simulated time after which waiting for a condition fails the test."""
 TIMEOUT_SECONDS = 2.0
 FLOOD_BYTES = 24 << 20
-"""More than may be on its way to a client that is paused."""
+"""More data than a channel may buffer for a paused client."""
 PIECE_BYTES = 32 << 10
 LARGE_BYTES = 3 << 20
-"""More than a window of HTTP/2, and less than a member takes."""
+"""Larger than an HTTP/2 flow-control window, but within a member's message size limit."""
 
 
 class Served:
     """
-    A call as its method sees it; a `twistedetcd.protocols.calls.Receiver` of those that last.
+    The server side of one RPC; for streaming RPCs, also its `twistedetcd.protocols.calls.Receiver`.
 
     Attributes:
-        path: The method's.
-        call: Answers it.
-        requests: What came.
-        is_complete: Whether no more will come.
-        given_up: How often the method was told that nobody waits any more.
-        on_writable: Called when what was sent has gone.
+        path: The gRPC method path.
+        call: The call object used to respond.
+        requests: The requests received so far.
+        is_complete: Whether the client has half-closed the stream.
+        given_up: Number of cancellation notifications received.
+        on_writable: Called when the send buffer has drained.
     """
 
     def __init__(self, path: str, call: Call) -> None:
@@ -97,11 +97,11 @@ class Served:
 
 class ChannelKit(_Case):
     """
-    Tests of a channel; see the module's text.
+    Test case mixin that verifies an `IChannel` implementation.
 
     Attributes:
-        channel: The one under test.
-        served: The calls that have come to the server.
+        channel: The channel under test.
+        served: The RPCs that have reached the server.
     """
 
     def setUp(self) -> None:
@@ -118,10 +118,10 @@ class ChannelKit(_Case):
         raise NotImplementedError
 
     def advance(self, seconds: float) -> None:
-        """Let time pass, and move the bytes that are due."""
+        """Advance simulated time and deliver pending bytes."""
         raise NotImplementedError
 
-    # Tools.
+    # Helpers.
 
     def _method(self, path: str) -> Method:
         def unary(call: Call, message: bytes) -> None:
@@ -134,15 +134,15 @@ class ChannelKit(_Case):
             self.served.append(Served(path, call))
             return self.served[-1]
 
-        lasts = METHODS[path].client_streaming or METHODS[path].server_streaming
-        return Method(stream=stream) if lasts else Method(unary=unary)
+        streaming = METHODS[path].client_streaming or METHODS[path].server_streaming
+        return Method(stream=stream) if streaming else Method(unary=unary)
 
     def until(self, so: Callable[[], object], what: str) -> None:
-        """Let time pass until ``so`` returns something true."""
+        """Advance time until ``so()`` is true; on timeout, fail the test and name ``what``."""
         passed = 0.0
         while not so():
             if passed > PATIENCE_SECONDS:
-                self.fail(f"did not come about: {what}")
+                self.fail(f"timed out waiting for {what}")
             self.advance(STEP_SECONDS)
             passed += STEP_SECONDS
 
@@ -156,14 +156,14 @@ class ChannelKit(_Case):
         return results[0]
 
     def failed(self, done: Deferred[Any], kind: type[Exception]) -> Any:
-        """The exception that a Deferred fails with, which is of this very class."""
+        """Assert that a Deferred fails with exactly the class ``kind``, and return the exception."""
         with self.assertRaises(kind) as caught:
             self.wait_for(done)
         self.assertIs(kind, type(caught.exception))
         return caught.exception
 
     def arrived(self, count: int = 1) -> Served:
-        """Wait for so many calls to come to the server; returns the last."""
+        """Wait until ``count`` RPCs have reached the server, and return the last of them."""
         self.until(lambda: len(self.served) >= count, f"{count} calls")
         served = self.served[count - 1]
         if not METHODS[served.path].client_streaming:
@@ -171,14 +171,14 @@ class ChannelKit(_Case):
         return served
 
     def watch(self, received: Callable[[Any], None]) -> tuple[Any, Served]:
-        """Begin a call that lasts, with one request."""
+        """Open a Watch stream, send one request, and return the stream's client and server sides."""
         call = self.channel.open(WATCH, received)
         call.send(WatchRequest(), lasts=True)
         served = self.arrived()
         self.until(lambda: served.requests, "a request")
         return call, served
 
-    # Calls with one answer.
+    # Unary RPCs.
 
     def test_contract(self) -> None:
         """The channel and its calls must provide their interfaces."""
@@ -188,7 +188,7 @@ class ChannelKit(_Case):
         call.ended.addErrback(lambda failure: failure.trap(StoppedError))
 
     def test_answers(self) -> None:
-        """Each call must get its own answer, in whatever order they come."""
+        """Each call must get its own response, even if responses arrive out of order."""
         calls = [self.channel.call(RANGE, RangeRequest(key=b"%d" % number)) for number in range(3)]
         self.arrived(3)
         for served in reversed(self.served):
@@ -197,7 +197,7 @@ class ChannelKit(_Case):
         self.assertEqual([0, 1, 2], [self.wait_for(call).count for call in calls])
 
     def test_large(self) -> None:
-        """Requests and answers must arrive that are larger than any window."""
+        """Requests and responses larger than the flow-control window must be delivered."""
         call = self.channel.call(PUT, PutRequest(value=bytes(LARGE_BYTES)))
         served = self.arrived()
         self.assertEqual(LARGE_BYTES, len(served.requests[0].value))
@@ -205,18 +205,18 @@ class ChannelKit(_Case):
         self.assertEqual(2 * LARGE_BYTES, len(self.wait_for(call).prev_kv.value))
 
     def test_refusals(self) -> None:
-        """A refusal must be of the class that has its words, if there is one, with the member's code."""
+        """An error must keep the server's status code and use the class that matches its text, if any."""
         kinds: list[type[EtcdError]] = [EmptyKeyError, CompactedError, PermissionDeniedError]
-        told = [(kind, kind.code, kind.message) for kind in kinds]
-        told.append((EtcdError, Code.FAILED_PRECONDITION, "100 % new"))
-        for count, (kind, code, text) in enumerate(told, 1):
+        errors = [(kind, kind.code, kind.message) for kind in kinds]
+        errors.append((EtcdError, Code.FAILED_PRECONDITION, "100 % new"))
+        for count, (kind, code, text) in enumerate(errors, 1):
             call = self.channel.call(PUT, PutRequest())
             self.arrived(count).call.fail(code, text)
             error = self.failed(call, kind)
             self.assertEqual((code, text), (error.code, str(error)))
 
     def test_given_up(self) -> None:
-        """A call that is cancelled must end at once, and its method must be told."""
+        """A cancelled call must fail immediately, and the server's handler must be notified."""
         call = self.channel.call(PUT, PutRequest())
         served = self.arrived()
         call.cancel()
@@ -227,7 +227,7 @@ class ChannelKit(_Case):
         self.assertEqual(1, served.given_up)
 
     def test_timeout(self) -> None:
-        """A call without an answer must fail when its time is over; its method must be told."""
+        """A call with no response must fail at its deadline, and the server's handler must be notified."""
         call = self.channel.call(PUT, PutRequest(), TIMEOUT_SECONDS)
         served = self.arrived()
         self.advance(TIMEOUT_SECONDS / 2)
@@ -237,18 +237,18 @@ class ChannelKit(_Case):
         self.assertIs(Code.DEADLINE_EXCEEDED, error.code)
         self.until(lambda: served.given_up, "the cancellation")
 
-    # Calls that last.
+    # Streaming RPCs.
 
     def test_stream(self) -> None:
         """Requests and responses must arrive in order, each when it is sent, until the call ends."""
-        told: list[Any] = []
-        call, served = self.watch(told.append)
+        responses: list[Any] = []
+        call, served = self.watch(responses.append)
         for number in range(1, 4):
             served.call.send(WatchResponse(watch_id=number).SerializeToString())
-            self.until(lambda: len(told) == len(served.requests), "a response")
+            self.until(lambda: len(responses) == len(served.requests), "a response")
             call.send(WatchRequest(progress_request={}), lasts=number < 3)
-            self.until(lambda: len(served.requests) == len(told) + 1, "a request")
-        self.assertEqual([1, 2, 3], [response.watch_id for response in told])
+            self.until(lambda: len(served.requests) == len(responses) + 1, "a request")
+        self.assertEqual([1, 2, 3], [response.watch_id for response in responses])
         self.until(lambda: served.is_complete, "the end of the requests")
         self.assertNoResult(call.ended)
         served.call.finish()
@@ -258,20 +258,20 @@ class ChannelKit(_Case):
         self.assertEqual((4, 0), (len(served.requests), served.given_up))
 
     def test_stream_refused(self) -> None:
-        """What came before a refusal must be told before it."""
-        told: list[Any] = []
-        call, served = self.watch(told.append)
+        """Responses sent before an error must be delivered before it."""
+        responses: list[Any] = []
+        call, served = self.watch(responses.append)
         served.call.send(WatchResponse().SerializeToString())
         served.call.fail(CompactedError.code, CompactedError.message)
         self.failed(call.ended, CompactedError)
-        self.assertEqual(1, len(told))
+        self.assertEqual(1, len(responses))
 
     def test_stream_given_up(self) -> None:
-        """A call that is cancelled must end at once, also by whoever is told; nothing must follow."""
-        told: list[Any] = []
+        """Cancelling a stream, even from its response callback, must end it and stop further responses."""
+        responses: list[Any] = []
 
         def take(response: Any) -> None:
-            told.append(response)
+            responses.append(response)
             call.ended.cancel()
 
         call, served = self.watch(take)
@@ -279,10 +279,10 @@ class ChannelKit(_Case):
             served.call.send(WatchResponse().SerializeToString())
         self.failed(call.ended, CancelledError)
         self.until(lambda: served.given_up, "the cancellation")
-        self.assertEqual(1, len(told))
+        self.assertEqual(1, len(responses))
 
     def test_application_fails(self) -> None:
-        """What the application raises when it is told must end that call, and no other."""
+        """An exception in the response callback must end that call only."""
 
         def take(response: Any) -> None:
             raise ZeroDivisionError
@@ -296,33 +296,33 @@ class ChannelKit(_Case):
         self.assertEqual(RangeResponse(), self.wait_for(other))
 
     def test_paused(self) -> None:
-        """While a call is paused a server must be held up in time; later all must come, in order."""
-        told: list[int] = []
-        call, served = self.watch(lambda response: told.append(response.watch_id))
+        """A paused stream must apply backpressure, and deliver every response in order once resumed."""
+        responses: list[int] = []
+        call, served = self.watch(lambda response: responses.append(response.watch_id))
         sent = 0
 
-        def pour() -> None:
+        def flood() -> None:
             nonlocal sent
             while sent * PIECE_BYTES < FLOOD_BYTES:
                 sent += 1
                 response = WatchResponse(watch_id=sent, cancel_reason="x" * PIECE_BYTES)
                 if served.call.send(response.SerializeToString()):
-                    return  # something waits
+                    return  # the send buffer is full
 
-        served.on_writable = pour
+        served.on_writable = flood
         call.pause()
-        pour()
+        flood()
         self.advance(1.0)
         self.assertLess(sent * PIECE_BYTES, FLOOD_BYTES)
         call.resume()
-        self.until(lambda: len(told) * PIECE_BYTES >= FLOOD_BYTES, "all responses")
-        self.assertEqual(list(range(1, sent + 1)), told)
+        self.until(lambda: len(responses) * PIECE_BYTES >= FLOOD_BYTES, "all responses")
+        self.assertEqual(list(range(1, sent + 1)), responses)
         call.ended.addErrback(lambda failure: failure.trap(StoppedError))
 
     def test_ended_while_paused(self) -> None:
-        """What was sent before the end must be told before it, whatever is paused."""
-        told: list[Any] = []
-        call, served = self.watch(told.append)
+        """Responses must be delivered before the end of the stream, even if it ends while paused."""
+        responses: list[Any] = []
+        call, served = self.watch(responses.append)
         call.pause()
         for _ in range(3):
             served.call.send(WatchResponse().SerializeToString())
@@ -330,12 +330,12 @@ class ChannelKit(_Case):
         self.advance(1.0)
         call.resume()
         self.wait_for(call.ended)
-        self.assertEqual(3, len(told))
+        self.assertEqual(3, len(responses))
 
-    # The end.
+    # Closing.
 
     def test_close(self) -> None:
-        """All calls must fail with `StoppedError`, those to come, too; their methods must be told."""
+        """Closing must fail in-flight and later calls with `StoppedError` and cancel their handlers."""
         self.assertFalse(self.channel.closed)
         watch, _ = self.watch(lambda response: None)
         call = self.channel.call(PUT, PutRequest())

@@ -1,8 +1,8 @@
 """
-Time that passes only when it is told to, for many machines at once.
+Deterministic simulated clocks: one for global time, and one for each machine.
 
-``task.Clock`` sorts all its calls at each step; a simulated cluster makes a thousand of them a second.  Here
-they are `Timers`, and two runs are alike.
+These use `Timers` because ``task.Clock`` sorts all pending calls at every step, and a simulated cluster
+schedules about a thousand calls per second.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from twisted.internet.interfaces import IReactorTime
 from twistedetcd.timers import TimedCall, Timers
 
 ROUNDING_SECONDS = 1e-6
-"""More than is lost when true time becomes a machine's, and back."""
+"""Upper bound on the rounding error of converting global time to machine time and back."""
 
 
 def soon(clock: IReactorTime, function: Callable[..., object], *arguments: Any) -> None:
-    """As `MachineClock.soon`, of any clock: a reactor calls in its next turn."""
+    """Call a function through `MachineClock.soon`, or through ``callLater(0)`` on any other clock."""
     if isinstance(clock, MachineClock):
         clock.soon(function, *arguments)
     else:
@@ -28,7 +28,7 @@ def soon(clock: IReactorTime, function: Callable[..., object], *arguments: Any) 
 
 
 class SimulatedClock(Timers):
-    """The time of a whole simulated world; begins at 0."""
+    """The global clock of a simulation, starting at 0."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -38,19 +38,19 @@ class SimulatedClock(Timers):
         return self._now
 
     def advance(self, seconds: float) -> None:
-        """Let time pass, and make each call at its time."""
+        """Advance the clock, running each scheduled call at its due time."""
         self.run_until(self._now + seconds)
 
     def run_until(self, until: float, done: Callable[[], bool] | None = None) -> bool:
         """
-        Let time pass up to a moment, or until ``done`` returns true.
+        Advance the clock to a given time, or until ``done`` returns true.
 
         Args:
-            until: When to stop.
-            done: Asked after each call.
+            until: The absolute time at which to stop.
+            done: Predicate evaluated after each scheduled call.
 
         Returns:
-            Whether it was ``done``.
+            Whether ``done`` returned true.
         """
         while (call := self.take(until)) is not None:
             if call.time > self._now:
@@ -62,26 +62,27 @@ class SimulatedClock(Timers):
         return False
 
     def pump(self, timings: list[float]) -> None:
-        """As ``task.Clock.pump``."""
+        """Advance the clock by each interval in turn, like ``task.Clock.pump``."""
         for seconds in timings:
             self.advance(seconds)
 
 
 class MachineClock(Timers):
     """
-    The monotonic clock of one machine, and all calls that are made there.
+    The monotonic clock and scheduler of one simulated machine.
 
-    It goes its own pace, and stands still while the machine is suspended, but is never set.  Members read no
-    clock that may be set, so there is none.
+    The clock runs at its own rate and stops while the machine is suspended, but never jumps.  The wall clock
+    is not simulated.
 
     Args:
-        world: True time.
-        rate: How many of this clock's seconds pass in one true second.
-        shown: What it shows now.
+        world: The global clock.
+        rate: Seconds on this clock per second of global time.
+        shown: The initial reading.
 
     Attributes:
-        paused: Whether no calls are made.
-        failed: Called in the ``except`` clause when a call raised; without it, that leaves `run_until`.
+        paused: Whether scheduled calls are held back.
+        failed: Called in the ``except`` clause when a call raises.  If unset, the exception propagates from
+            `run_until`.
     """
 
     def __init__(self, world: SimulatedClock, rate: float = 1.0, shown: float = 0.0) -> None:
@@ -91,7 +92,7 @@ class MachineClock(Timers):
         self._offset = shown - world.seconds() * rate
         self._armed: TimedCall | None = None
         self._running = self._stopped = False
-        # Rounding must not show a call a time before its own.
+        # Lower bound on the reading, so that rounding never lets a call observe a time before it was due.
         self._least = -inf
         self.paused = False
         self.failed: Callable[[], None] | None = None
@@ -101,16 +102,16 @@ class MachineClock(Timers):
         return now if now > self._least else self._least
 
     def pause(self) -> None:
-        """Make no calls until `resume`, though time goes on."""
+        """Hold back scheduled calls until `resume`, while the clock keeps running."""
         self.paused = True
 
     def suspend(self) -> None:
-        """Make no calls until `resume`, and let the clock stand still meanwhile."""
+        """Hold back scheduled calls and freeze the clock until `resume`."""
         self.paused = True
         self._offset, self._rate = self.seconds(), 0.0
 
     def resume(self) -> None:
-        """Make the calls that are due."""
+        """End a pause or suspension and schedule the overdue calls."""
         self.paused = False
         if not self._rate:
             self._rate = self._pace
@@ -118,7 +119,7 @@ class MachineClock(Timers):
         self._arm()
 
     def stop(self) -> None:
-        """Make no more calls, whatever is still asked for."""
+        """Discard all pending calls and ignore any that are scheduled later."""
         self._stopped = True
         self.clear()
         if self._armed is not None:
@@ -126,15 +127,15 @@ class MachineClock(Timers):
             self._armed = None
 
     def soon(self, function: Callable[..., object], *arguments: Any) -> None:
-        """Call for an event from outside: at this very time, but not in the middle of another call."""
+        """Run the handler of an external event now, or queue it if the machine is busy or paused."""
         if self._running or self._stopped or self.paused:
             self.callLater(0, function, *arguments)
             return
-        # What most events of a world are: they need no place among the calls that wait.
+        # Fast path for most events: bypass the timer queue.
         self._running = True
         try:
-            self._make(function, arguments, {})
-            self._make_due()
+            self._invoke(function, arguments, {})
+            self._run_due()
         finally:
             self._running = False
         self._arm()
@@ -149,7 +150,7 @@ class MachineClock(Timers):
             self._arm()
 
     def _arm(self) -> None:
-        """Have the world wake us for the next call."""
+        """Schedule a wakeup on the global clock for the earliest pending call."""
         armed, time = self._armed, self.next_time
         if time is None or self.paused:
             if armed is not None:
@@ -165,23 +166,23 @@ class MachineClock(Timers):
         self._world.push(self._armed)
 
     def _run(self, due: float) -> None:
-        """Make the calls that are due: at least those for which we were woken, whatever the rounding."""
+        """Run the due calls, including those scheduled for ``due`` even if the wakeup was rounded down."""
         self._armed = None
         self._running = True
         try:
             if due - self.seconds() < ROUNDING_SECONDS:
                 self._least = max(self._least, due)
-            self._make_due()
+            self._run_due()
         finally:
             self._running = False
         self._arm()
 
-    def _make_due(self) -> None:
+    def _run_due(self) -> None:
         now = self.seconds()
         while not self.paused and (call := self.take(now)) is not None:
-            self._make(call.function, call.arguments, call.keywords)
+            self._invoke(call.function, call.arguments, call.keywords)
 
-    def _make(
+    def _invoke(
         self, function: Callable[..., Any], arguments: tuple[Any, ...], keywords: dict[str, Any]
     ) -> None:
         try:

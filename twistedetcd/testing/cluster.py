@@ -1,5 +1,5 @@
 """
-A cluster for the tests of an application: whole members, without sockets, disks or waiting.
+An in-memory cluster for application tests: real members on a simulated network, disk and clock.
 
     cluster = SimulatedCluster(members=3)
     client = cluster.client()
@@ -8,8 +8,8 @@ A cluster for the tests of an application: whole members, without sockets, disks
     cluster.result(client.get(b"a"))
     cluster.close()
 
-Give `SimulatedCluster.clock` to whatever of the application needs a reactor's time.  With trial,
-`ClusterMixin` does the first line and the last; with pytest, the fixture ``etcd_cluster``.
+Pass `SimulatedCluster.clock` to application code that needs an ``IReactorTime``.  `ClusterMixin` (trial) and
+the ``etcd_cluster`` fixture (pytest) create and close the cluster for you.
 """
 
 from __future__ import annotations
@@ -38,24 +38,24 @@ from twistedetcd.testing.simulation.world import World
 
 T = TypeVar("T")
 APPLICATION = "application"
-"""The side of a partition that has this name is the one where the clients are."""
+"""The name that stands for the clients in a side passed to `SimulatedCluster.partition`."""
 START_SECONDS = 60.0
 RESULT_SECONDS = 60.0
 
 
 class SimulatedCluster:
     """
-    Some members, which serve clients when this returns.
+    A simulated cluster that is ready to serve clients as soon as it is constructed.
 
     Args:
-        members: How many; they are called ``m1`` and so on.
-        flags: What they are given besides.
-        seed: Decides all that is left to chance; the same seed gives the same run.
+        members: Number of members, named ``m1``, ``m2`` and so on.
+        flags: Extra command-line flags for every member.
+        seed: Random seed; the same seed reproduces the same run.
 
     Attributes:
-        clock: The time of everything, an ``IReactorTime`` with ``advance``.
-        names: Those of the members.
-        world: Chance and the network between the members; see ``docs/testing.md``.
+        clock: The simulation's clock, an ``IReactorTime`` with ``advance``.
+        names: The member names.
+        world: The random sources and the peer network; see ``docs/testing.md``.
     """
 
     def __init__(self, members: int = 1, flags: Sequence[str] = (), seed: int = 0) -> None:
@@ -66,24 +66,24 @@ class SimulatedCluster:
         self.names = list(self._machines)
         self._network = _Network(self.clock)
         for number, machine in enumerate(self._cluster.machines, 1):
-            self._network.listen(number, _Door(machine, self._network))
+            self._network.listen(number, _ClientListener(machine, self._network))
         self._clients: list[EtcdClient] = []
         self._cluster.start()
         self.wait()
 
     def wait(self) -> None:
-        """Let time pass until every member serves, and one leads."""
+        """Advance time until every member is serving and a leader is elected."""
         if not self._cluster.wait_until(self._cluster.recovered, START_SECONDS):
-            raise AssertionError(f"the cluster does not serve: {self._cluster.machines}")
+            raise AssertionError(f"the cluster did not become ready: {self._cluster.machines}")
 
     def client(self, user: str = "", password: str = "", **options: Any) -> EtcdClient:
         """
-        Return a client, which reaches all members as over a network.
+        Return a client that connects to all members over the simulated network.
 
         Args:
-            user: Who calls.
-            password: Likewise.
-            options: Others of `twistedetcd.client.channel.NetworkChannel`.
+            user: User name to authenticate with.
+            password: The user's password.
+            options: Further keyword arguments for `twistedetcd.client.channel.NetworkChannel`.
         """
         channel = NetworkChannel(
             [f"{APPLICATION}:{number}" for number in range(1, len(self.names) + 1)],
@@ -99,45 +99,45 @@ class SimulatedCluster:
         return client
 
     def advance(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance simulated time."""
         self.clock.advance(seconds)
 
     def result(self, doing: Deferred[T] | Coroutine[Any, Any, T], seconds: float = RESULT_SECONDS) -> T:
         """
-        Let time pass until there is a result; return it, or raise what it failed with.
+        Advance time until an operation completes, then return its result or raise its exception.
 
         Args:
-            doing: What is waited for.
-            seconds: How long; after that, an `AssertionError` is raised.
+            doing: The Deferred or coroutine to wait for.
+            seconds: Timeout in simulated seconds, after which `AssertionError` is raised.
         """
         outcome: list[Any] = []
         waiting = doing if isinstance(doing, Deferred) else Deferred.fromCoroutine(doing)
         waiting.addBoth(outcome.append)
         if not outcome and not self.clock.run_until(self.clock.seconds() + seconds, lambda: bool(outcome)):
-            raise AssertionError(f"nothing has come of it within {seconds:g} s")
+            raise AssertionError(f"the operation did not complete within {seconds:g} s")
         if isinstance(outcome[0], Failure):
             outcome[0].raiseException()
         result: T = outcome[0]
         return result
 
-    # What goes wrong.
+    # Fault injection.
 
     @property
     def leader(self) -> str:
-        """The name of the member that leads; time passes until there is one."""
+        """The leader's name.  Reading it advances time until a leader is elected."""
         if not self._cluster.wait_until(lambda: self._cluster.leader() is not None, START_SECONDS):
-            raise AssertionError("nobody leads")
+            raise AssertionError(f"no leader was elected within {START_SECONDS:g} s")
         leader = self._cluster.leader()
-        assert leader is not None, "there was one"
+        assert leader is not None, "the wait above found a leader"
         return leader.name
 
     def _machine(self, name: str) -> Machine:
         if name not in self._machines:
-            raise ValueError(f"there is no member {name!r}, but {', '.join(self.names)}")
+            raise ValueError(f"there is no member {name!r}; choose one of {', '.join(self.names)}")
         return self._machines[name]
 
     def crash(self, name: str) -> None:
-        """Cut a member's power; it is down until `start` or `heal`."""
+        """Simulate a power failure on a member, which stays down until `start` or `heal`."""
         self._machine(name).held = True
         self._machine(name).crash()
 
@@ -149,16 +149,16 @@ class SimulatedCluster:
             machine.start()
 
     def pause(self, name: str) -> None:
-        """Have a member do nothing, until `heal`, as if its machine was too busy."""
+        """Freeze a member until `heal`, as if its machine were overloaded."""
         self._machine(name).pause()
 
     def partition(self, *sides: Sequence[str]) -> None:
         """
-        Have members reach only those of their own side.
+        Partition the network so that members reach only those on the same side.
 
         Args:
-            sides: The names on each.  Members on none make up a further one.  Clients reach everybody, unless
-                a side has `APPLICATION`.
+            sides: The member names on each side.  Unlisted members form one more side.  Clients reach all
+                members unless a side includes `APPLICATION`.
         """
         rest = [name for name in self.names if not any(name in side for side in sides)]
         every = [*sides, rest] if rest else [*sides]
@@ -172,12 +172,12 @@ class SimulatedCluster:
                         self._network.cut(0, self.names.index(name) + 1)
 
     def heal(self) -> None:
-        """Put everything right, and let time pass until all members serve."""
+        """Clear all faults and advance time until every member is serving."""
         self.mend()
         self.wait()
 
     def mend(self) -> None:
-        """Put everything right; members that were down only begin to start."""
+        """Clear all faults and start crashed members, without waiting for them to become ready."""
         self.world.network.heal()
         for number, machine in enumerate(self._machines.values(), 1):
             self._network.mend(0, number)
@@ -186,10 +186,10 @@ class SimulatedCluster:
 
     def close(self) -> None:
         """
-        Stop everything.
+        Close all clients and stop all members.
 
         Raises:
-            AssertionError: A member has done something that none must ever do.
+            AssertionError: A member violated an invariant during the run.
         """
         for client in self._clients:
             self.result(client.close())
@@ -201,14 +201,14 @@ class SimulatedCluster:
 
 class ClusterMixin:
     """
-    For a trial ``SynchronousTestCase``: each test has a cluster.  Name this class first.
+    Mixin that gives each test a cluster.  List it before ``SynchronousTestCase`` in the base classes.
 
-    The cluster does not go by the clock on the wall, so an ``async def`` test would wait for ever: call
+    The cluster runs on simulated time, so an ``async def`` test would hang: call
     ``self.cluster.result(…)`` instead of ``await``.
 
     Attributes:
-        members: How many it has.
-        flags: What they are given.
+        members: Number of members.
+        flags: Extra command-line flags for every member.
         cluster: The `SimulatedCluster`.
     """
 
@@ -222,7 +222,7 @@ class ClusterMixin:
 
 
 class _Network(MemoryNetwork):
-    """Between clients and members; one that is down refuses connections."""
+    """The client network, on which a member that is down refuses connections."""
 
     def connect(self, member: int, to: int, factory: Any) -> Deferred[Any]:
         if not self.listener(to).is_open:
@@ -231,7 +231,7 @@ class _Network(MemoryNetwork):
 
 
 class _Dialer(Dialer):
-    """Connects over the network in memory; the port of an endpoint is the member's number."""
+    """A dialer for the in-memory network; an endpoint's port is the member's number."""
 
     def __init__(self, network: MemoryNetwork) -> None:
         super().__init__(network.clock)
@@ -241,8 +241,8 @@ class _Dialer(Dialer):
         return MemoryEndpoint(self._network, 0, target.port)
 
 
-class _Door(Factory):
-    """The port where clients reach a machine, whichever process of the member runs there now."""
+class _ClientListener(Factory):
+    """A machine's client port, which outlives restarts of the member process."""
 
     noisy = False
 
@@ -254,7 +254,7 @@ class _Door(Factory):
 
     @property
     def is_open(self) -> bool:
-        """Whether a member serves there."""
+        """Whether the machine's member is serving clients."""
         return self._machine.serves
 
     def buildProtocol(self, addr: Any) -> Any:
@@ -272,12 +272,12 @@ class _Door(Factory):
                 keepalive=KeepalivePolicy(ping_min_seconds=ping_min_seconds),
             )
             life.clock.soon(self._port.doStart)
-        assert self._port is not None, "it was made with this life"
-        return _Inside(life, self._port.buildProtocol(addr))
+        assert self._port is not None, "the factory is created for each new process"
+        return _ServerConnection(life, self._port.buildProtocol(addr))
 
 
-class _Inside(Protocol):
-    """A connection at its member: what arrives is done when the machine does anything."""
+class _ServerConnection(Protocol):
+    """The server side of a client connection; its events run on the machine's clock, so pauses delay them."""
 
     transport: Any
 
@@ -297,5 +297,5 @@ class _Inside(Protocol):
         self._life.clock.soon(self._protocol.connectionLost, reason)
 
     def hung_up(self) -> None:
-        """Take the news that the member is gone."""
+        """Abort the connection because the member process has exited."""
         self.transport.lost(ConnectionAborted())

@@ -1,7 +1,7 @@
 """
-The conformance kit of `IFiles`: a file system that passes it can carry a log and its snapshots.
+Conformance suite for `IFiles`, the file system that stores the WAL and snapshots.
 
-Mix it into a trial test case and make the file system to test::
+Mix it into a trial test case and implement ``make_files``::
 
     from twisted.trial.unittest import SynchronousTestCase
     from twistedetcd.testing.files import FilesKit
@@ -10,7 +10,7 @@ Mix it into a trial test case and make the file system to test::
         def make_files(self):
             return MyFiles()
 
-What a crash leaves is not tested here: only a simulated disk can crash on demand.
+Crash consistency is not tested, because only a simulated disk can crash on demand.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from twistedetcd.interfaces import IFile, IFiles
 if TYPE_CHECKING:
     from twisted.trial.unittest import SynchronousTestCase as _Case
 else:
-    _Case = object  # so that trial does not take the kit itself for a test case
+    _Case = object  # keeps trial from collecting the suite itself
 
-_PIECE = bytes(range(256)) * 1000  # more than a sector, a page and a pipe
+_PIECE = bytes(range(256)) * 1000  # larger than a sector, a page and a pipe buffer
 
 
 class FilesKit(_Case):
     """
-    Tests of a file system; see the module's text.
+    Test case mixin that verifies an `IFiles` implementation.
 
     Attributes:
         files: The file system under test.
@@ -48,15 +48,15 @@ class FilesKit(_Case):
         self.files.make_directory(self.directory)
 
     def make_files(self) -> IFiles:
-        """The file system under test."""
+        """Return the file system under test."""
         raise NotImplementedError
 
     def path(self, *names: str) -> str:
-        """A path below the directory."""
+        """Return a path inside the test directory."""
         return os.path.join(self.directory, *names)
 
     def opened(self, name: str, create: bool = False) -> IFile:
-        """An open file, closed when the test ends."""
+        """Open a file in the test directory and close it when the test ends."""
         file = self.files.open(self.path(name), create)
         self.addCleanup(file.close)
         return file
@@ -69,7 +69,7 @@ class FilesKit(_Case):
         self.assertEqual(self.path("file"), file.name)
 
     def test_read_and_write(self) -> None:
-        """A write past the end leaves zeros between; a read is short only at the end."""
+        """A write past the end zero-fills the gap; a read is short only at the end of the file."""
         file = self.opened("file", create=True)
         file.write(4, b"abcd")
         file.sync()
@@ -81,7 +81,7 @@ class FilesKit(_Case):
         self.assertEqual((8, b"\0xy\0abcd"), (file.size(), file.read(0, 8)))
 
     def test_large(self) -> None:
-        """A large piece comes back as it was, at any offset."""
+        """A large write at an unaligned offset must read back unchanged."""
         file = self.opened("file", create=True)
         file.write(700, _PIECE)
         file.write(100, b"z")
@@ -89,7 +89,7 @@ class FilesKit(_Case):
         self.assertEqual(700 + len(_PIECE), file.size())
 
     def test_truncate(self) -> None:
-        """Bytes that are cut off are gone, and a file that is made longer gets zeros."""
+        """Shrinking a file discards its tail, and extending it appends zeros."""
         file = self.opened("file", create=True)
         file.write(0, b"abcdefgh")
         file.truncate(2)
@@ -117,7 +117,7 @@ class FilesKit(_Case):
         self.assertEqual(3, second.size())
 
     def test_lock(self) -> None:
-        """Two opens in one process exclude each other until the first is closed."""
+        """A file lock excludes other handles, even in the same process, until its handle is closed."""
         first, second = self.opened("file", create=True), self.opened("file")
         first.lock()
         with self.assertRaises(BlockingIOError):
@@ -126,7 +126,7 @@ class FilesKit(_Case):
         second.lock()
 
     def test_handle_follows_a_rename(self) -> None:
-        """An open file must keep its bytes and its lock when the directory above is renamed."""
+        """An open file must keep its contents and its lock when its parent directory is renamed."""
         self.files.make_directory(self.path("old"))
         file = self.opened("old/file", create=True)
         file.lock()
@@ -138,7 +138,7 @@ class FilesKit(_Case):
             other.lock()
 
     def test_handle_outlives_its_name(self) -> None:
-        """An open file must stay usable when its name is removed or given to another file."""
+        """An open file must stay usable after it is unlinked or replaced by a rename."""
         file = self.opened("file", create=True)
         file.write(0, b"old")
         self.opened("other", create=True).write(0, b"other")
@@ -151,7 +151,7 @@ class FilesKit(_Case):
         self.assertFalse(self.files.exists(self.path("file")))
 
     def test_names(self) -> None:
-        """Names are listed in order; a missing path lists as empty, and removing it is no error."""
+        """Listings are sorted; a missing path lists as empty, and removing it is not an error."""
         missing = self.path("missing")
         self.assertEqual([], self.files.list(missing))
         self.assertFalse(self.files.exists(missing))
@@ -170,7 +170,7 @@ class FilesKit(_Case):
             self.files.sync_directory(missing)
 
     def test_directories(self) -> None:
-        """`IFiles.make_directory` makes parents too; it accepts an existing directory, but no file there."""
+        """`IFiles.make_directory` creates parents and accepts an existing directory, but not a file."""
         inner = self.path("a", "b", "c")
         self.files.make_directory(inner)
         self.files.make_directory(inner)

@@ -1,7 +1,7 @@
 """
-The fixture for pytest, which finds this module by an entry point.
+The ``etcd_cluster`` pytest fixture, registered through an entry point.
 
-It loads as little as possible, since pytest does so in every project that has the package.
+Imports are lazy because pytest loads this module wherever twistedetcd is installed.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 @pytest.fixture
 def etcd_cluster() -> Iterator[Any]:
     """
-    Make a `twistedetcd.testing.cluster.SimulatedCluster`, which is closed after the test.
+    Provide a factory for `twistedetcd.testing.cluster.SimulatedCluster`; clusters are closed after the test.
 
-    Call it with what that takes: ``etcd_cluster(members=3)``.
+    The factory takes the constructor's arguments: ``etcd_cluster(members=3)``.
     """
     from twistedetcd.testing.cluster import SimulatedCluster
 

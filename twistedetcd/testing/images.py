@@ -1,8 +1,8 @@
 """
-Sends a store over the simulated network piece by piece, each taken before the next one is sent.
+Stop-and-wait transfer of database snapshots over the simulated network.
 
-It begins with the snapshot's message, then come pieces, then the end; each is answered with the number of the
-part that is wanted next.  Either end may refuse at any time; one that hears nothing for too long gives up.
+The sender sends the Raft snapshot message, the chunks, and an end marker.  The receiver acknowledges by
+requesting the next chunk number.  Either side may abort at any time, and does so after an idle timeout.
 """
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ if TYPE_CHECKING:
     from twistedetcd.testing.peers import SimulatedTransport
 
 SILENCE_SECONDS = 5.0
-"""An end that hears nothing for so long while an image is on its way gives up."""
+"""Idle timeout after which either side aborts a snapshot transfer."""
 
 FINISH_SECONDS = 30.0
-"""How long the other end may take to make a whole image durable."""
+"""Time allowed for the receiver to make a complete snapshot durable."""
 
 
 class OutgoingImages:
     """
-    Images that a member sends: at most one to each peer.
+    A member's outgoing snapshot transfers, at most one per peer.
 
     Args:
         transport: The member's transport.
-        receiver: Told whether each image was delivered.
+        receiver: Notified of the outcome of each transfer.
     """
 
     def __init__(self, transport: SimulatedTransport, receiver: IRaftReceiver) -> None:
@@ -47,45 +47,45 @@ class OutgoingImages:
         self._number = 0
 
     def send(self, message: Message, image: IImage) -> None:
-        """Begin to send an image; it is not delivered if another one to the same peer is on its way."""
+        """Start a snapshot transfer; it fails if the peer is unknown or already has one in flight."""
         transport = self._transport
         if message.to in self._sending or message.to not in transport.peers:
             image.close()
-            transport.clock.callLater(0, self._tell, message.to, False)
+            transport.clock.callLater(0, self._report, message.to, False)
             return
         self._number += 1
-        # Numbers from before a restart must not come again: the other end would take them for a repetition.
+        # Transfer numbers must be unique across restarts, or the peer would treat them as duplicates.
         number = (int(transport.network.clock.seconds() * 1000) << 20) + self._number
         self._sending[message.to] = _Outgoing(transport, message, image, number, self._over)
 
     def _over(self, outgoing: _Outgoing, delivered: bool) -> None:
         del self._sending[outgoing.member]
-        self._transport.clock.callLater(0, self._tell, outgoing.member, delivered)
+        self._transport.clock.callLater(0, self._report, outgoing.member, delivered)
 
-    def _tell(self, member: int, delivered: bool) -> None:
+    def _report(self, member: int, delivered: bool) -> None:
         if self._transport.running:
             self._receiver.snapshot_sent(member, delivered)
 
     def arrived(self, packet: Packet) -> None:
-        """Handle an answer of the other end."""
+        """Dispatch a response from the receiving peer to its transfer."""
         outgoing = self._sending.get(packet.sender)
         if outgoing is not None and outgoing.number == packet.number:
             outgoing.arrived(packet)
 
     def abort(self, member: int) -> None:
-        """Give up the image of a peer that was removed."""
+        """Abort the transfer to a removed peer."""
         if member in self._sending:
             self._sending[member].end(False)
 
     def stop(self) -> None:
-        """Give up all images, without telling the receiver."""
+        """Abort all transfers without reporting their outcome."""
         sending, self._sending = self._sending, {}
         for outgoing in sending.values():
-            outgoing.let_go()
+            outgoing.release()
 
 
 class _Outgoing:
-    """One image that is sent."""
+    """One outgoing snapshot transfer."""
 
     def __init__(
         self,
@@ -102,15 +102,15 @@ class _Outgoing:
         self._chunks: Iterator[bytes] | None = None
         self._over = over
         self._part = 0
-        self._silence = transport.clock.callLater(SILENCE_SECONDS, self.end, False)
+        self._idle_timer = transport.clock.callLater(SILENCE_SECONDS, self.end, False)
         transport.post(self.member, Lane.STREAM, "image begins", encode_message(message), number)
 
     def arrived(self, packet: Packet) -> None:
-        """Handle an answer: the next part is wanted, or the image was taken or refused."""
+        """Handle the peer's response: a request for the next chunk, an acceptance or a rejection."""
         if packet.kind == "image refused":
-            self.end(False, tell=False)
+            self.end(False, notify=False)
         elif packet.kind == "image taken":
-            self.end(True, tell=False)
+            self.end(True, notify=False)
         elif packet.kind == "image wanted" and packet.part == self._part + 1:
             self._part = packet.part
             self._next()
@@ -124,50 +124,50 @@ class _Outgoing:
             self.end(False)
             return
         if chunk is None:
-            self._silence.reset(FINISH_SECONDS)
+            self._idle_timer.reset(FINISH_SECONDS)
             self._post("image ends")
         else:
-            self._silence.reset(SILENCE_SECONDS)
+            self._idle_timer.reset(SILENCE_SECONDS)
             self._post("image part", chunk)
 
     def _post(self, kind: str, body: bytes = b"") -> None:
         self._transport.post(self.member, Lane.STREAM, kind, body, self.number, self._part)
 
-    def end(self, delivered: bool, tell: bool = True) -> None:
-        """End the transfer."""
-        if tell:
+    def end(self, delivered: bool, notify: bool = True) -> None:
+        """End the transfer; with ``notify``, send an abort to the peer."""
+        if notify:
             self._post("image given up")
-        self.let_go()
+        self.release()
         self._over(self, delivered)
 
-    def let_go(self) -> None:
-        """Release the image."""
-        if self._silence.active():
-            self._silence.cancel()
+    def release(self) -> None:
+        """Cancel the idle timer and close the snapshot."""
+        if self._idle_timer.active():
+            self._idle_timer.cancel()
         self._chunks = None
         self._image.close()
 
 
 class IncomingImages:
     """
-    Images that a member receives: at most one from each peer.
+    A member's incoming snapshot transfers, at most one per peer.
 
     Args:
         transport: The member's transport.
-        receiver: Takes them in.
+        receiver: Provides the sink for each snapshot.
     """
 
     def __init__(self, transport: SimulatedTransport, receiver: IRaftReceiver) -> None:
         self._transport = transport
         self._receiver = receiver
-        self._taking: dict[int, _Incoming] = {}
+        self._receiving: dict[int, _Incoming] = {}
 
     def arrived(self, packet: Packet) -> bool:
-        """Take in a packet; false if it is not for this side."""
+        """Handle a packet from a snapshot's sender; return false for any other kind of packet."""
         if packet.kind == "image begins":
             self._begin(packet)
         elif packet.kind in ("image part", "image ends", "image given up"):
-            incoming = self._taking.get(packet.sender)
+            incoming = self._receiving.get(packet.sender)
             if incoming is not None and incoming.number == packet.number:
                 incoming.arrived(packet)
         else:
@@ -175,34 +175,34 @@ class IncomingImages:
         return True
 
     def _begin(self, packet: Packet) -> None:
-        before = self._taking.get(packet.sender)
+        before = self._receiving.get(packet.sender)
         if before is not None:
-            before.abort()  # the peer began again: it cannot know of the first any more
+            before.abort()  # a new transfer means that the peer abandoned the previous one
         try:
             sink = self._receiver.receive_snapshot(decode_message(packet.body))
         except (EtcdError, MemberError, OSError):
             self._transport.post(packet.sender, Lane.STREAM, "image refused", b"", packet.number)
         else:
             incoming = _Incoming(self._transport, packet, sink, self._over)
-            self._taking[packet.sender] = incoming
+            self._receiving[packet.sender] = incoming
 
     def _over(self, incoming: _Incoming) -> None:
-        if self._taking.get(incoming.sender) is incoming:
-            del self._taking[incoming.sender]
+        if self._receiving.get(incoming.sender) is incoming:
+            del self._receiving[incoming.sender]
 
     def abort(self, member: int) -> None:
-        """Give up the image of a peer that was removed."""
-        if member in self._taking:
-            self._taking[member].abort()
+        """Abort the transfer from a removed peer."""
+        if member in self._receiving:
+            self._receiving[member].abort()
 
     def stop(self) -> None:
-        """Give up all images."""
-        for incoming in list(self._taking.values()):
+        """Abort all incoming transfers."""
+        for incoming in list(self._receiving.values()):
             incoming.abort()
 
 
 class _Incoming:
-    """One image that is taken in."""
+    """One incoming snapshot transfer."""
 
     _log = Logger()
 
@@ -220,7 +220,7 @@ class _Incoming:
         self._over = over
         self._part = 0
         self._finishing = False
-        self._silence: IDelayedCall = transport.clock.callLater(SILENCE_SECONDS, self.abort)
+        self._idle_timer: IDelayedCall = transport.clock.callLater(SILENCE_SECONDS, self.abort)
         self._want_next()
 
     def _want_next(self) -> None:
@@ -231,17 +231,17 @@ class _Incoming:
         self._transport.post(self.sender, Lane.STREAM, kind, b"", self.number, self._part)
 
     def arrived(self, packet: Packet) -> None:
-        """Handle the next part, or the end."""
+        """Handle a chunk, the end marker or an abort from the sender."""
         if packet.kind == "image given up":
             self.abort()
         elif self._finishing or packet.part != self._part:
             return
         elif packet.kind == "image ends":
             self._finishing = True
-            self._silence.cancel()
+            self._idle_timer.cancel()
             maybeDeferred(self._sink.finish).addCallbacks(self._finished, self._refused)
         else:
-            self._silence.reset(SILENCE_SECONDS)
+            self._idle_timer.reset(SILENCE_SECONDS)
             try:
                 self._sink.write(packet.body)
             except (MemberError, OSError):
@@ -255,16 +255,16 @@ class _Incoming:
 
     def _refused(self, failure: Failure) -> None:
         if not failure.check(EtcdError, MemberError, OSError):
-            self._log.failure("An image could not be taken in", failure)
-        if self._silence.active():
-            self._silence.cancel()
+            self._log.failure("failed to receive database snapshot", failure)
+        if self._idle_timer.active():
+            self._idle_timer.cancel()
         self._over(self)
         self._post("image refused")
 
     def abort(self) -> None:
-        """Give up an image of which no more will come; one that is complete is still taken in."""
+        """Abort the transfer, unless the whole snapshot has already arrived."""
         if not self._finishing:
-            if self._silence.active():
-                self._silence.cancel()
+            if self._idle_timer.active():
+                self._idle_timer.cancel()
             self._over(self)
             self._sink.abort()

@@ -1,4 +1,4 @@
-"""Snapshots in memory, for tests: gone with the process."""
+"""A non-durable, in-memory snapshotter for tests."""
 
 from __future__ import annotations
 
@@ -13,8 +13,10 @@ from twistedetcd.raft.types import Snapshot
 @implementer(ISnapshotter)
 class MemorySnapshotter:
     """
+    An `ISnapshotter` that keeps snapshots in a dictionary.
+
     Attributes:
-        snapshots: What is kept, by term and index.
+        snapshots: The saved snapshots, keyed by term and index.
     """
 
     def __init__(self) -> None:

@@ -1,4 +1,4 @@
-"""A log in memory, for tests: it is gone with the process, and records its calls."""
+"""A non-durable, in-memory WAL for tests."""
 
 from __future__ import annotations
 
@@ -17,14 +17,16 @@ from twistedetcd.wire import SnapshotRecord, encode_entries
 @implementer(IWAL)
 class MemoryWAL:
     """
+    An in-memory `IWAL` that records its calls.
+
     Attributes:
-        saves: What `save` was given, in order.
-        entries: What a restart would read.
-        hard_state: The last one saved.
+        saves: The arguments of each `save` call, in order.
+        entries: The entries that a restart would read.
+        hard_state: The most recently saved hard state.
         snapshots: The records of `save_snapshot`, in order.
-        released_to: The last index given to `release_to`; nothing is forgotten for it.
-        cuts: How often `cut` was called.
-        closed: Whether it was closed.
+        released_to: The last index passed to `release_to`.
+        cuts: Number of `cut` calls.
+        closed: Whether `close` was called.
     """
 
     def __init__(self) -> None:
@@ -39,13 +41,13 @@ class MemoryWAL:
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of all entries ever saved: as in a file, replaced ones still count."""
+        """Encoded size of all entries ever saved; as in a WAL file, overwritten entries still count."""
         return self._written_bytes
 
     def save(self, state: HardState | None, entries: Sequence[Entry]) -> Deferred[None]:
-        """See `IWAL.save`; what it is given is there at once."""
+        """See `IWAL.save`; completes synchronously."""
         if self.closed:
-            return fail(WALClosedError("The log in memory is closed"))
+            return fail(WALClosedError("in-memory WAL is closed"))
         self.saves.append((state, tuple(entries)))
         if entries:
             first = entries[0].index
@@ -62,31 +64,31 @@ class MemoryWAL:
     ) -> Deferred[None]:
         """See `IWAL.save_snapshot`."""
         if self.closed:
-            return fail(WALClosedError("The log in memory is closed"))
+            return fail(WALClosedError("in-memory WAL is closed"))
         self.snapshots.append(SnapshotRecord(index, term, conf_state))
         if state is not None:
             self.hard_state = state
         return succeed(None)
 
     def release_to(self, index: int) -> None:
-        """See `IWAL.release_to`; only remembered."""
+        """Record the index without discarding entries; see `IWAL.release_to`."""
         if self.closed:
-            raise WALClosedError("The log in memory is closed")
+            raise WALClosedError("in-memory WAL is closed")
         self.released_to = index
 
     def cut(self) -> Deferred[None]:
-        """See `IWAL.cut`; only counted."""
+        """Count the call without starting a segment; see `IWAL.cut`."""
         if self.closed:
-            return fail(WALClosedError("The log in memory is closed"))
+            return fail(WALClosedError("in-memory WAL is closed"))
         self.cuts += 1
         return succeed(None)
 
     def purge(self, keep: int) -> Deferred[int]:
-        """See `IWAL.purge`; it is all one piece, which stays."""
+        """Remove nothing, because there is only one segment; see `IWAL.purge`."""
         return succeed(0)
 
     def reopened(self, snapshot_index: int = 0, snapshot_term: int = 0) -> Self:
-        """What a restart would open: a log with the same content, to be read from a snapshot on."""
+        """Simulate a restart: return a copy of this WAL, opened at the given snapshot."""
         again = type(self)()
         again.entries, again.hard_state = list(self.entries), self.hard_state
         again.snapshots, again._written_bytes = list(self.snapshots), self._written_bytes
@@ -99,7 +101,7 @@ class MemoryWAL:
         known = {snapshot[:2] for snapshot in self.snapshots if snapshot.index <= self.hard_state.commit}
         if index and (index, term) not in known:
             self.close()
-            raise WALSnapshotError(f"The log in memory does not vouch for snapshot {index} of term {term}")
+            raise WALSnapshotError(f"in-memory WAL has no committed snapshot {index} of term {term}")
         entries = [entry for entry in self.entries if entry.index > index]
         return Recovered(b"", self.hard_state, entries, list(self.snapshots))
 

@@ -1,4 +1,4 @@
-"""Connections in memory, on a clock: ends that take nothing, ways that are cut, buffers that are full."""
+"""In-memory stream connections on a simulated clock, with stalls, partitions and backpressure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ BUFFER_BYTES = 64 * 1024
 @implementer(IAddress)
 @dataclass(frozen=True)
 class Address:
-    """Where somebody is."""
+    """An address on the in-memory network; the host is the member ID in hex."""
 
     host: str
     port: int = 2380
@@ -29,13 +29,13 @@ class Address:
 
 class MemoryNetwork:
     """
-    All connections.
+    An in-memory network of listeners and connections, addressed by member ID.
 
     Args:
-        clock: Everybody's.
+        clock: The clock that schedules all deliveries.
 
     Attributes:
-        resets: Whether a connection over a way that is cut breaks at once; else nothing arrives any more.
+        resets: Whether cutting a link resets its connections; otherwise they silently stop delivering.
         ends: Both ends of each connection.
     """
 
@@ -48,7 +48,7 @@ class MemoryNetwork:
         self._stalled: set[int] = set()
 
     def at(self, member: int) -> Place:
-        """A member's own."""
+        """Return the interface through which a member listens and dials."""
         return Place(self, member)
 
     def listen(self, member: int, factory: Any) -> IListeningPort:
@@ -57,7 +57,7 @@ class MemoryNetwork:
         return MemoryPort(self, member)
 
     def listener(self, member: int) -> Any:
-        """What listens for a member; ``None`` if nothing does."""
+        """Return the factory that listens for a member, or ``None``."""
         return self._listeners.get(member)
 
     def stop_listening(self, member: int) -> None:
@@ -116,7 +116,7 @@ def _fail(late: Deferred[IProtocol]) -> None:
 
 @dataclass
 class Place:
-    """A member's end of the network: a `twistedetcd.peers.transport.Network`."""
+    """One member's view of the in-memory network; implements `twistedetcd.peers.transport.Network`."""
 
     network: MemoryNetwork
     member: int
@@ -135,7 +135,7 @@ class MemoryPort:
     member: int
 
     def startListening(self) -> None:
-        """It does."""
+        """Do nothing: the port listens from the moment it is created."""
 
     def stopListening(self) -> Deferred[None]:
         self.network.stop_listening(self.member)
@@ -158,7 +158,7 @@ class MemoryEndpoint:
 
 @dataclass(eq=False)
 class End:
-    """One end of a connection: the transport of a protocol."""
+    """The Twisted transport at one end of an in-memory connection."""
 
     network: MemoryNetwork
     member: int
@@ -193,7 +193,7 @@ class End:
         self.write(b"".join(pieces))
 
     def move(self) -> None:
-        """What was sent is on its way."""
+        """Schedule delivery of buffered data or of a pending close."""
         if not (self.moving or self.over) and (self.sent or self.closing):
             self.moving = True
             self.network.clock.callLater(LATENCY_SECONDS, self._arrive)
@@ -218,7 +218,7 @@ class End:
         self.move()
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
-        assert streaming, "no other one is known here"
+        assert streaming, "only push producers are supported"
         self.producer = producer
 
     def unregisterProducer(self) -> None:

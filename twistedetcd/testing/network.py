@@ -1,8 +1,8 @@
 """
-A network in memory that loses, delays, repeats and reorders what it carries, and falls apart, from a seed.
+A seeded in-memory network that drops, delays, duplicates and reorders packets, and can be partitioned.
 
-It carries packets of plain bytes, so members never share an object.  Each direction between two members has
-its own faults.  A scripted scene may hold single packets and let them go when it likes.  The ends of it are
+Packets carry plain bytes, so members never share objects.  Faults are configured per direction, and a
+scripted scenario can hold and release individual packets.  Members attach through
 `twistedetcd.testing.peers.SimulatedTransport`.
 """
 
@@ -21,34 +21,34 @@ from twistedetcd.testing.peers import SimulatedTransport
 from twistedetcd.timers import Timers
 
 PACKETS_MAX = 4096
-"""Packets under way in one lane, beyond which more are lost."""
+"""Maximum packets in flight per lane; further packets are dropped."""
 
 BYTES_MAX = 32 * 1024 * 1024
-"""Their bytes, likewise."""
+"""Maximum bytes in flight per lane; further packets are dropped."""
 
 NOTICE_SECONDS = 0.2
-"""After so long a sender hears that something was lost."""
+"""Delay before a sender is notified of a lost packet."""
 
 REORDER_SECONDS = 0.05
-"""How long a packet that is overtaken may be late."""
+"""Maximum extra delay of a reordered packet."""
 
 RESENT_SECONDS = 0.2
-"""What a loss costs where packets are sent again until they arrive: in a `Lane.STREAM`."""
+"""Retransmission delay in `Lane.STREAM`, where packet loss causes a delay instead of a drop."""
 
-_REPEATABLE_NEVER = frozenset({MessageType.PROP, MessageType.READ_INDEX, MessageType.TRANSFER_LEADER})
+_NEVER_DUPLICATED = frozenset({MessageType.PROP, MessageType.READ_INDEX, MessageType.TRANSFER_LEADER})
 
 
 @dataclass(frozen=True, slots=True)
 class Faults:
     """
-    How well one direction works.
+    Latency, bandwidth and fault rates for one direction of a link.
 
     Attributes:
-        latency_seconds: The shortest and the longest time on the way.
-        drop: The chance that a packet is lost.
-        duplicate: The chance that a raft message arrives twice, if raft can bear that.
-        reorder: The chance that a packet is overtaken by later ones.
-        bytes_per_second: How much goes through a lane.
+        latency_seconds: Minimum and maximum one-way latency.
+        drop: Probability that a packet is lost.
+        duplicate: Probability that a Raft message arrives twice, for types where Raft tolerates that.
+        reorder: Probability that a packet is overtaken by later ones.
+        bytes_per_second: Bandwidth of each lane.
     """
 
     latency_seconds: tuple[float, float] = (0.0003, 0.002)
@@ -59,18 +59,18 @@ class Faults:
 
 
 class End(Protocol):
-    """A member's end of the network."""
+    """The callbacks through which the network notifies an attached member."""
 
     clock: Timers
 
     def arrived(self, packet: Packet) -> None:
-        """A packet is there; called on the member's own clock."""
+        """Handle an incoming packet; runs on the receiving member's clock."""
 
     def lost(self, member: int) -> None:
-        """A packet to a member did not arrive; called on the member's own clock."""
+        """Handle the loss of a packet sent to ``member``; runs on the sender's clock."""
 
     def closed(self, member: int) -> None:
-        """A member is gone, and the system has closed its connections; called on the member's own clock."""
+        """Handle the closed connections of a peer that has stopped; runs on the local member's clock."""
 
 
 class Hold:
@@ -82,24 +82,24 @@ class Hold:
         self.held: list[Packet] = []
 
     def release(self, count: int | None = None) -> None:
-        """Let the first so many, or all, go on; what comes later is held all the same."""
+        """Forward the first ``count`` held packets (default: all); later matches are still held."""
         count = len(self.held) if count is None else count
         released, self.held = self.held[:count], self.held[count:]
         for packet in released:
             self._network.carry(packet)
 
     def drop(self) -> None:
-        """Drop what is held."""
+        """Discard the held packets."""
         self.held.clear()
 
     def end(self) -> None:
-        """Hold nothing any more; what was held goes on."""
+        """Remove this hold and forward its packets."""
         self._network.holds.remove(self)
         self.release()
 
 
 class _Flight:
-    """What is under way in one lane of one direction."""
+    """In-flight accounting for one lane in one direction."""
 
     __slots__ = ("bytes", "last_arrival", "packets")
 
@@ -111,19 +111,18 @@ class _Flight:
 
 class SimulatedNetwork:
     """
-    The network.
+    A packet network between simulated members, with fault injection.
 
     Args:
-        clock: True time.
-        random: Decides what is lost, and how long all else takes.
+        clock: The global clock.
+        random: Source of randomness for faults and latency.
 
     Attributes:
-        faults: Of every direction that has none of its own.
-        holds: The holds; the first one that wants a packet has it.
-        arrived: How many packets of each kind have arrived.
-        lookup_seconds: How long it takes to find a member's name: after a start it is not reached for so
-            long, and reaches nobody.
-        look: Called with each packet that is sent, and what becomes of it: for a transcript.
+        faults: Default faults for directions not configured with `set_faults`.
+        holds: Active holds; the first that matches a packet captures it.
+        arrived: Number of delivered packets, by kind.
+        lookup_seconds: Simulated DNS delay: traffic to and from a member waits this long after it starts.
+        look: Tracing hook, called with each sent packet and its outcome.
     """
 
     def __init__(self, clock: SimulatedClock, random: Random) -> None:
@@ -138,31 +137,31 @@ class SimulatedNetwork:
         self._own: dict[tuple[int, int], Faults] = {}
         self._cut: set[tuple[int, int]] = set()
         self._silent: dict[int, float] = {}
-        """Until when nothing comes from a member."""
+        """Time until which each member's outgoing packets are delayed."""
         self._unknown: dict[int, float] = {}
-        """Until when a member's name is looked up."""
+        """Time at which each member's name starts to resolve."""
         self._flights: dict[tuple[int, int, Lane], _Flight] = {}
 
     def transport(self, member: int, clock: Timers | None = None) -> SimulatedTransport:
         """
-        Return a new transport for a member, to be used from its start to its stop.
+        Return a new transport for one run of a member, from start to stop.
 
         Args:
             member: The member's id.
-            clock: The member's own, on which it is called; true time if not given.
+            clock: The clock that runs the transport's callbacks; defaults to the global clock.
         """
         return SimulatedTransport(self, member, self.clock if clock is None else clock)
 
     def attach(self, member: int, end: End) -> None:
-        """Have a member listen."""
+        """Attach a member to the network so that it receives packets."""
         self._ends[member] = end
         self._unknown[member] = self.clock.seconds() + self.lookup_seconds
 
     def detach(self, member: int, end: End) -> None:
         """
-        Have a member listen no more: all packets on their way to it or from it are lost.
+        Detach a member, dropping all packets in flight to or from it.
 
-        The members that it can reach are told at once that their connections to it are closed.
+        Members that it can reach are notified immediately that its connections have closed.
         """
         if self._ends.get(member) is end:
             del self._ends[member]
@@ -173,28 +172,28 @@ class SimulatedNetwork:
                 if (member, other) not in self._cut:
                     soon(its_end.clock, its_end.closed, member)
 
-    # What goes wrong.
+    # Fault injection.
 
     def set_faults(self, sender: int, to: int, faults: Faults) -> None:
-        """Set how well one direction works."""
+        """Set the faults for packets from ``sender`` to ``to``."""
         self._own[sender, to] = faults
 
     def cut(self, sender: int, to: int) -> None:
-        """Lose all packets in one direction."""
+        """Drop all packets from ``sender`` to ``to``."""
         self._cut.add((sender, to))
 
     def silence(self, member: int, seconds: float) -> None:
-        """Have nothing come from a member for a while, though its connections stay open; it comes later."""
+        """Delay a member's outgoing packets until ``seconds`` from now, keeping its connections open."""
         self._silent[member] = self.clock.seconds() + seconds
 
     def partition(self, inside: Iterable[int], outside: Iterable[int], ways: str = "both") -> None:
         """
-        Cut some members off from others.
+        Partition one group of members from another.
 
         Args:
-            inside: The members that are cut off.
-            outside: The others.
-            ways: ``both``, or only what goes ``in`` or ``out`` is lost.
+            inside: The members to isolate.
+            outside: The members to isolate them from.
+            ways: Which traffic to drop, as seen from ``inside``: ``both``, ``in`` or ``out``.
         """
         outside = list(outside)
         for one in inside:
@@ -205,35 +204,35 @@ class SimulatedNetwork:
                     self.cut(other, one)
 
     def heal(self) -> None:
-        """Every direction works, with the common faults; what is held stays so."""
+        """Remove partitions and per-direction faults; default faults and holds remain."""
         self._cut.clear()
         self._own.clear()
 
     def hold(self, wanted: Callable[[Packet], bool]) -> Hold:
-        """Hold the packets that are wanted, from now on."""
+        """Start holding back the packets that match the predicate ``wanted``."""
         hold = Hold(self, wanted)
         self.holds.append(hold)
         return hold
 
-    # What is carried.
+    # Delivery.
 
     def send(self, packet: Packet) -> bool:
-        """Take a packet; false if there is no room for it."""
+        """Send a packet; return false if its lane is full."""
         for hold in self.holds:
             if hold.wanted(packet):
                 hold.held.append(packet)
-                self._tell(packet, "held")
+                self._trace(packet, "held")
                 return True
         return self.carry(packet)
 
     def carry(self, packet: Packet) -> bool:
-        """As `send`, but no hold may take it."""
+        """Send a packet, bypassing all holds; return false if its lane is full."""
         key = packet[:3]
         flight = self._flights.get(key)
         if flight is None:
             flight = self._flights[key] = _Flight()
         if flight.packets >= PACKETS_MAX or flight.bytes + len(packet.body) > BYTES_MAX:
-            self._tell(packet, "no room")
+            self._trace(packet, "no room")
             return False
         random, faults = self._random, self._own.get(packet[:2], self.faults)
         late = 0.0
@@ -243,7 +242,7 @@ class SimulatedNetwork:
                 return True
             late = RESENT_SECONDS
         self._launch(packet, flight, faults, late)
-        if faults.duplicate and random.random() < faults.duplicate and _bears_repetition(packet):
+        if faults.duplicate and random.random() < faults.duplicate and _may_duplicate(packet):
             self._launch(packet, flight, faults, random.random())
         return True
 
@@ -265,7 +264,7 @@ class SimulatedNetwork:
             flight.last_arrival = arrival
         flight.packets += 1
         flight.bytes += len(packet.body)
-        self._tell(packet, "sent")
+        self._trace(packet, "sent")
         self.clock.callLater(max(0.0, arrival - now), self._arrive, packet, flight)
 
     def _arrive(self, packet: Packet, flight: _Flight) -> None:
@@ -275,7 +274,7 @@ class SimulatedNetwork:
             flight.bytes -= len(packet.body)
             self._lose(packet)
             return
-        # A member that is paused takes it later; until then it has its place in the lane.
+        # A paused member reads the packet later; until then it counts against the lane's limits.
         soon(end.clock, self._take, end, packet, flight)
 
     def _take(self, end: End, packet: Packet, flight: _Flight) -> None:
@@ -285,7 +284,7 @@ class SimulatedNetwork:
         end.arrived(packet)
 
     def _lose(self, packet: Packet) -> None:
-        self._tell(packet, "lost")
+        self._trace(packet, "lost")
         self.clock.callLater(NOTICE_SECONDS, self._notice, packet.sender, packet.to)
 
     def _notice(self, sender: int, to: int) -> None:
@@ -293,12 +292,12 @@ class SimulatedNetwork:
         if end is not None:
             soon(end.clock, end.lost, to)
 
-    def _tell(self, packet: Packet, what: str) -> None:
+    def _trace(self, packet: Packet, what: str) -> None:
         if self.look is not None:
             self.look(packet, what)
 
 
-def _bears_repetition(packet: Packet) -> bool:
-    """Whether raft bears it twice: it would propose a forwarded proposal, or confirm a read, once more."""
+def _may_duplicate(packet: Packet) -> bool:
+    """Return whether a packet is safe to duplicate; Raft would repeat a forwarded proposal or read."""
     message = packet.message
-    return message is not None and message.type not in _REPEATABLE_NEVER
+    return message is not None and message.type not in _NEVER_DUPLICATED

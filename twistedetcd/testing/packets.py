@@ -10,28 +10,28 @@ from twistedetcd.wire import decode_message
 
 
 class Lane(IntEnum):
-    """Packets of one lane wait for each other; those of another lane may overtake them."""
+    """An ordered packet queue between two members; packets in different lanes may overtake each other."""
 
     URGENT = 0
-    """Heartbeats and votes; questions and answers."""
+    """Lane for heartbeats, votes and peer RPCs."""
     BULK = 1
-    """All other messages of raft."""
+    """Lane for Raft messages other than heartbeats and votes."""
     STREAM = 2
-    """Images of stores."""
+    """Lane for database snapshots."""
 
 
 class Packet(NamedTuple):
     """
-    A packet.
+    The unit of delivery on the simulated network.
 
     Attributes:
         sender: The sender's id.
         to: The receiver's id.
-        lane: See `Lane`.
-        kind: A word that says what ``body`` is; ``message`` for a raft message.
-        body: The bytes.
-        number: The number of the question or of the image.
-        part: Which part of an image.
+        lane: The queue in which the packet travels.
+        kind: The payload type; ``message`` for a Raft message.
+        body: The payload.
+        number: Identifies the peer RPC or snapshot transfer.
+        part: The chunk number within a snapshot transfer.
         cluster: The id of the sender's cluster.
     """
 
@@ -46,5 +46,5 @@ class Packet(NamedTuple):
 
     @property
     def message(self) -> Message | None:
-        """The raft message that it carries, if it does."""
+        """The decoded Raft message, or ``None`` for other kinds of packet."""
         return decode_message(self.body) if self.kind == "message" else None

@@ -1,4 +1,4 @@
-"""A member's end of the simulated network: an `IPeerTransport` that needs no socket."""
+"""An `IPeerTransport` that runs over the simulated network instead of sockets."""
 
 from __future__ import annotations
 
@@ -23,30 +23,30 @@ if TYPE_CHECKING:
     from twistedetcd.timers import Timers
 
 ASKS_MAX = 1000
-"""Questions that wait for an answer, beyond which more are not asked."""
+"""Maximum peer RPCs in flight; further ones fail immediately."""
 
 STRANGERS_MAX = 100
-"""Members that sent something and were never added as peers: so many may be answered."""
+"""Maximum number of senders that are tracked for replies without having been added as peers."""
 
 PROBE_SECONDS = 1.0
-"""The time between two probes, which show each peer that this member is there."""
+"""Interval between liveness probes to each peer."""
 
 SILENCE_SECONDS = 5.0
-"""A peer that sends nothing for so long is not connected any more."""
+"""Idle time after which a peer counts as inactive."""
 
 REPORT_SECONDS = 1.0
-"""The least time between two reports that a peer is unreachable."""
+"""Minimum interval between two reports that a peer is unreachable."""
 
 
 @implementer(IPeerTransport)
 class SimulatedTransport:
     """
-    A member's transport from its start to its stop; made by `SimulatedNetwork.transport`.
+    The peer transport for one run of a member; created by `SimulatedNetwork.transport`.
 
     Args:
-        network: What carries its packets.
+        network: The network that delivers the packets.
         member: The member's id.
-        clock: The member's own.
+        clock: The member's clock.
     """
 
     _log = Logger()
@@ -59,14 +59,14 @@ class SimulatedTransport:
         self._receiver: IRaftReceiver | None = None
         self._asked = 0
         self._asks: dict[int, tuple[Deferred[bytes], IDelayedCall]] = {}
-        self._strangers: dict[int, None] = {}
+        self._unknown_senders: dict[int, None] = {}
         self._heard: dict[int, tuple[float, float]] = {}
         self._reported: dict[int, float] = {}
         self._probe: IDelayedCall | None = None
 
     @property
     def running(self) -> bool:
-        """Whether it was started and not stopped."""
+        """Whether the transport has been started and not yet stopped."""
         return self._receiver is not None
 
     def start(self, receiver: IRaftReceiver) -> None:
@@ -95,12 +95,12 @@ class SimulatedTransport:
     def add_peer(self, member: int, urls: Sequence[str]) -> None:
         """See `IPeerTransport.add_peer`."""
         self.peers[member] = tuple(urls)
-        self._strangers.pop(member, None)
+        self._unknown_senders.pop(member, None)
 
     def remove_peer(self, member: int) -> None:
-        """See `IPeerTransport.remove_peer`; the receiver refuses what the peer still sends."""
+        """See `IPeerTransport.remove_peer`; rejecting the peer's later messages is left to the receiver."""
         self.peers.pop(member, None)
-        self._strangers.pop(member, None)
+        self._unknown_senders.pop(member, None)
         self._heard.pop(member, None)
         if self.running:
             self._outgoing.abort(member)
@@ -109,8 +109,8 @@ class SimulatedTransport:
     def send(self, messages: Sequence[Message]) -> None:
         """See `IPeerTransport.send`."""
         for message in messages:
-            assert message.type is not MessageType.SNAP, "a snapshot goes with its image"
-            if message.to in self.peers or message.to in self._strangers:
+            assert message.type is not MessageType.SNAP, "snapshots must be sent with send_snapshot"
+            if message.to in self.peers or message.to in self._unknown_senders:
                 lane = Lane.URGENT if message.type in URGENT else Lane.BULK
                 self.post(message.to, lane, "message", encode_message(message))
 
@@ -127,7 +127,10 @@ class SimulatedTransport:
             return fail(TimeoutError())
         self._asked += 1
         answer: Deferred[bytes] = Deferred()
-        self._asks[self._asked] = (answer, self.clock.callLater(timeout_seconds, self._late, self._asked))
+        self._asks[self._asked] = (
+            answer,
+            self.clock.callLater(timeout_seconds, self._timed_out, self._asked),
+        )
         if member in self.peers:
             self.post(member, Lane.URGENT, f"ask {kind}", body, self._asked)
         return answer
@@ -142,7 +145,7 @@ class SimulatedTransport:
     def post(
         self, member: int, lane: Lane, kind: str, body: bytes = b"", number: int = 0, part: int = 0
     ) -> None:
-        """Send a packet; if there is no room for it, the peer is reported unreachable."""
+        """Send a packet, and report the peer as unreachable if the lane is full."""
         if self._receiver is None:
             return
         packet = Packet(self.member, member, lane, kind, body, number, part, self._receiver.cluster_id)
@@ -159,18 +162,18 @@ class SimulatedTransport:
             self._receiver.unreachable(member)
 
     def closed(self, member: int) -> None:
-        """Note that a member is gone, and its connections are closed."""
+        """Mark a peer as inactive because its connections have closed."""
         self._heard.pop(member, None)
 
     def arrived(self, packet: Packet) -> None:
-        """Handle a packet that arrived."""
+        """Dispatch an incoming packet by its kind, ignoring packets from other clusters."""
         receiver, sender, kind = self._receiver, packet.sender, packet.kind
         if receiver is None or packet.cluster != receiver.cluster_id:
             return
         now = self.clock.seconds()
         since, last = self._heard.get(sender, (now, now))
         if sender not in self.peers:
-            self._remember(sender)
+            self._track_sender(sender)
         else:
             self._heard[sender] = (since if now - last < SILENCE_SECONDS else now, now)
         if kind == "message":
@@ -192,25 +195,25 @@ class SimulatedTransport:
             self._outgoing.arrived(packet)
 
     def _admit(self, sender: int) -> None:
-        """Tell a member that shows that it is there if it was removed while it was away."""
-        assert self._receiver is not None, "it runs"
+        """Notify the sender of a probe if it was removed from the cluster while offline."""
+        assert self._receiver is not None, "the transport must be running"
         try:
             self._receiver.admit(sender)
         except MemberRemovedError:
             self.post(sender, Lane.URGENT, "removed")
 
-    def _remember(self, stranger: int) -> None:
-        """Note a sender that is no peer, so that it can be answered."""
-        self._strangers[stranger] = None
-        if len(self._strangers) > STRANGERS_MAX:
-            del self._strangers[next(iter(self._strangers))]
+    def _track_sender(self, sender: int) -> None:
+        """Track a sender that is not a peer, so that replies to it are allowed."""
+        self._unknown_senders[sender] = None
+        if len(self._unknown_senders) > STRANGERS_MAX:
+            del self._unknown_senders[next(iter(self._unknown_senders))]
 
     def _probe_peers(self) -> None:
         self._probe = self.clock.callLater(PROBE_SECONDS, self._probe_peers)
         for member in self.peers:
             self.post(member, Lane.URGENT, "probe")
 
-    # Questions.
+    # Peer RPCs.
 
     def _answer(self, body: bytes, packet: Packet) -> None:
         self.post(packet.sender, packet.lane, "answer", body, packet.number)
@@ -220,14 +223,14 @@ class SimulatedTransport:
         if isinstance(error, EtcdError):
             code, text = error.code, error.message
         else:
-            self._log.failure("A question of {peer:x} could not be answered", failure, peer=packet.sender)
+            self._log.failure("failed to handle RPC from peer {peer:x}", failure, peer=packet.sender)
             code, text = Code.INTERNAL, "internal error"
         self.post(packet.sender, packet.lane, f"answer {int(code)}", text.encode(), packet.number)
 
     def _answered(self, packet: Packet) -> None:
         answer, timeout = self._asks.pop(packet.number, (None, None))
         if answer is None or timeout is None:
-            return  # too late, or a second time
+            return  # late or duplicate response
         timeout.cancel()
         _, _, code = packet.kind.partition(" ")
         if code:
@@ -237,6 +240,6 @@ class SimulatedTransport:
         else:
             answer.callback(packet.body)
 
-    def _late(self, number: int) -> None:
+    def _timed_out(self, number: int) -> None:
         answer, _ = self._asks.pop(number)
         answer.errback(TimeoutError())

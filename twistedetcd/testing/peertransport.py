@@ -1,7 +1,7 @@
 """
-The conformance kit of `IPeerTransport`: a transport that passes it can carry a cluster.
+Conformance suite for `IPeerTransport`, which carries Raft messages, peer RPCs and snapshots.
 
-Mix it into a trial test case, and say how to make a member's transport and what may happen to the network::
+Mix it into a trial test case and implement the methods that create transports and inject faults::
 
     from twisted.trial.unittest import SynchronousTestCase
     from twistedetcd.testing.peertransport import PeerTransportKit
@@ -15,8 +15,8 @@ Mix it into a trial test case, and say how to make a member's transport and what
         def stall(self, member): ...
         def go_on(self, member): ...
 
-The kit never waits: it calls `PeerTransportKit.advance`, in which a transport over simulated connections lets
-its clock go on and moves the bytes that wait.
+The suite never sleeps.  It calls `PeerTransportKit.advance`, which must advance the simulated clock and
+deliver pending bytes.
 """
 
 from __future__ import annotations
@@ -35,27 +35,27 @@ from twistedetcd.testing.receiver import GivenImage, RecordingReceiver, Recordin
 if TYPE_CHECKING:
     from twisted.trial.unittest import SynchronousTestCase as _Case
 else:
-    _Case = object  # so that trial does not take the kit itself for a test case
+    _Case = object  # keeps trial from collecting the suite itself
 
 ONE, TWO, THREE = 0x1111, 0xFFFF_FFFF_FFFF_2222, 0x3333
 CLUSTER = 0xFFFF_0000_FFFF_0001
 STEP_SECONDS = 0.05
-"""How much time the kit lets pass at once."""
+"""Simulated time between two polls of a condition."""
 PATIENCE_SECONDS = 60.0
-"""How long the kit waits for what must happen."""
+"""Simulated time after which waiting for a condition fails the test."""
 FLOOD = 10_000
-"""More messages than a transport may keep, each with `FLOOD_BYTES`."""
+"""More messages of `FLOOD_BYTES` each than a transport may buffer."""
 FLOOD_BYTES = 4096
 
 
 class PeerTransportKit(_Case):
     """
-    Tests of a transport; see the module's text.
+    Test case mixin that verifies an `IPeerTransport` implementation.
 
     Attributes:
         one, two: Two members' transports, started, and connected as each other's peers.
         at_one, at_two: Their receivers.
-        closed_seconds: How soon a peer that stopped must count as not connected.
+        closed_seconds: Time within which a stopped peer must be reported as inactive.
     """
 
     closed_seconds = PATIENCE_SECONDS
@@ -68,7 +68,7 @@ class PeerTransportKit(_Case):
         self.two.add_peer(ONE, self.urls(ONE))
         self.one.start(self.at_one)
         self.two.start(self.at_two)
-        # Until then messages may be lost.
+        # Messages may be dropped until both sides are connected.
         self.until(lambda: None not in (self.one.active_since(TWO), self.two.active_since(ONE)))
 
     def tearDown(self) -> None:
@@ -86,7 +86,7 @@ class PeerTransportKit(_Case):
         raise NotImplementedError
 
     def advance(self, seconds: float) -> None:
-        """Let time pass, and move the bytes that are due."""
+        """Advance simulated time and deliver pending bytes."""
         raise NotImplementedError
 
     def disconnect(self, one: int, other: int) -> None:
@@ -98,21 +98,21 @@ class PeerTransportKit(_Case):
         raise NotImplementedError
 
     def stall(self, member: int) -> None:
-        """Have a member read nothing until `go_on`, while its connections stay open."""
+        """Stop a member from reading until `go_on`, keeping its connections open."""
         raise NotImplementedError
 
     def go_on(self, member: int) -> None:
-        """Have a member read again."""
+        """Let a stalled member resume reading."""
         raise NotImplementedError
 
-    # Tools.
+    # Helpers.
 
     def until(self, so: Callable[[], object], what: str = "", seconds: float = PATIENCE_SECONDS) -> None:
-        """Let time pass until ``so`` returns something true; fail after ``seconds``."""
+        """Advance time until ``so()`` is true; fail the test after ``seconds``."""
         passed = 0.0
         while not so():
             if passed > seconds:
-                self.fail(f"did not come about: {what or so}")
+                self.fail(f"timed out waiting for {what or so}")
             self.advance(STEP_SECONDS)
             passed += STEP_SECONDS
 
@@ -126,23 +126,23 @@ class PeerTransportKit(_Case):
         return results[0]
 
     def append(self, number: int, size: int = 100) -> Message:
-        """A message that can be told from others."""
+        """Return an append message from the first member to the second, identified by ``number``."""
         entries = (Entry(3, number, bytes(size)), Entry(3, number + 1, b"x", 1))
         return Message(MessageType.APP, TWO, ONE, 3, 2, number - 1, entries, number)
 
     def snapshot(self) -> Message:
-        """The message of a snapshot."""
+        """Return a Raft snapshot message from the first member to the second."""
         snapshot = Snapshot(7, 3, ConfState(voters=(ONE, TWO)))
         return Message(MessageType.SNAP, TWO, ONE, 3, snapshot=snapshot)
 
     def send_snapshot(self, pieces: Sequence[bytes], half_way: Callable[[], object] = int) -> GivenImage:
-        """Begin to send a snapshot from one to two."""
+        """Start sending a snapshot from the first member to the second."""
         image = GivenImage(pieces, half_way)
         self.one.send_snapshot(self.snapshot(), image)
         return image
 
     def not_delivered(self, image: GivenImage) -> None:
-        """Check that one failed delivery is reported, and that the image is closed once."""
+        """Assert that exactly one failed delivery is reported and that the snapshot is closed once."""
         self.until(lambda: self.at_one.reports, "a report")
         self.advance(1.0)
         self.assertEqual([(TWO, False)], self.at_one.reports)
@@ -179,7 +179,7 @@ class PeerTransportKit(_Case):
         self.assertIsNot(sent.entries[0], self.at_two.messages[0].entries[0])
 
     def test_never_from_within(self) -> None:
-        """A transport must not call a receiver before the call that causes it has returned."""
+        """A transport must never call a receiver synchronously from one of its own methods."""
         self.one.send([self.append(1)])
         self.assertEqual([], self.at_two.messages)
         self.send_snapshot([b"x"])
@@ -204,7 +204,7 @@ class PeerTransportKit(_Case):
         self.assertIn(MessageType.APP, types[last:])
 
     def test_bounded(self) -> None:
-        """Messages that a peer does not take must be dropped at last, and the peer reported unreachable."""
+        """The queue to a stalled peer is bounded: overflow is dropped and the peer reported unreachable."""
         self.stall(TWO)
         message = self.append(1, FLOOD_BYTES)
         for _ in range(FLOOD // 100):
@@ -219,7 +219,7 @@ class PeerTransportKit(_Case):
         self.until(lambda: len(self.at_two.messages) > before)
 
     def test_unreachable(self) -> None:
-        """A peer that is cut off must be reported unreachable, and get messages again once it is back."""
+        """A disconnected peer must be reported unreachable, and receive messages after it reconnects."""
         self.disconnect(ONE, TWO)
         self.one.send([self.append(1)])
         self.until(lambda: self.at_one.lost)
@@ -236,7 +236,7 @@ class PeerTransportKit(_Case):
         self.assertEqual([2], sorted({message.entries[0].index for message in arrived}))
 
     def test_strangers(self) -> None:
-        """Messages to a member that is no peer must be dropped; others still arrive."""
+        """Messages to an unknown member must be dropped without affecting the rest of the batch."""
         self.one.send([self.append(1)._replace(to=0x9999), self.append(2)])
         self.until(lambda: self.at_two.messages)
         self.assertEqual([self.append(2)], self.at_two.messages)
@@ -260,7 +260,7 @@ class PeerTransportKit(_Case):
         self.assertEqual(self.append(2), self.at_two.messages[0])
 
     def test_sender_was_removed(self) -> None:
-        """A sender must be told that it was removed if the receiver raises `MemberRemovedError`."""
+        """A sender must be notified of its removal if the receiver raises `MemberRemovedError`."""
 
         def refuse(message: Message) -> None:
             raise MemberRemovedError
@@ -272,7 +272,7 @@ class PeerTransportKit(_Case):
         self.assertEqual(0, self.at_two.removals)
 
     def test_removed_while_away(self) -> None:
-        """A member that was removed while away must be told so when it connects, even if it sends nothing."""
+        """A member removed while offline must be notified when it connects, even if it sends nothing."""
         removed = self.make(THREE)
         self.addCleanup(lambda: self.wait_for(removed.stop()))
         at_three = RecordingReceiver(THREE, CLUSTER)
@@ -298,7 +298,7 @@ class PeerTransportKit(_Case):
         self.assertIsNone(self.one.active_since(THREE))
 
     def test_answer_to_a_stranger(self) -> None:
-        """A member must be able to answer a sender that it did not add as a peer: a joining member does."""
+        """A joining member must be able to reply to a sender that it has not added as a peer."""
         joining = self.make(THREE)
         self.addCleanup(lambda: self.wait_for(joining.stop()))
         at_three = RecordingReceiver(THREE, CLUSTER)
@@ -340,7 +340,7 @@ class PeerTransportKit(_Case):
         self.assertEqual(since, self.one.active_since(TWO))
 
     def test_active_since(self) -> None:
-        """`IPeerTransport.active_since` must tell since when a peer is connected; ``None`` if it is not."""
+        """`IPeerTransport.active_since` must return when a peer connected, or ``None`` if it is inactive."""
         self.assertIsNone(self.one.active_since(0x9999))
         self.until(lambda: self.one.active_since(TWO) is not None)
         since = self.one.active_since(TWO)
@@ -355,7 +355,7 @@ class PeerTransportKit(_Case):
         self.assertGreater(again, since)
 
     def test_closed(self) -> None:
-        """A peer that stops must count as not connected; its time begins anew when it is back."""
+        """A stopped peer must become inactive, and get a later ``active_since`` time when it restarts."""
         before = self.one.active_since(TWO)
         assert before is not None
         self.wait_for(self.two.stop())
@@ -368,17 +368,17 @@ class PeerTransportKit(_Case):
         assert again is not None
         self.assertGreater(again, before)
 
-    # Questions.
+    # Peer RPCs.
 
     def test_answered(self) -> None:
-        """Each question must reach the peer, and get its own answer."""
+        """Each RPC must reach the peer and get its own response."""
         self.at_two.answers = lambda sender, kind, body: succeed(b"%x %s " % (sender, kind.encode()) + body)
         first, second = self.one.ask(TWO, "a", b"x", 5.0), self.one.ask(TWO, "b", b"\0" * 10, 5.0)
         self.assertEqual(b"1111 b " + b"\0" * 10, self.wait_for(second))
         self.assertEqual(b"1111 a x", self.wait_for(first))
 
     def test_answered_later(self) -> None:
-        """A slow answer must not delay the answers to other questions."""
+        """A slow RPC must not delay the responses to other RPCs."""
         late: Deferred[bytes] = Deferred()
         self.at_two.answers = lambda sender, kind, body: late if kind == "slow" else succeed(b"")
         slow = self.one.ask(TWO, "slow", b"", 50.0)
@@ -388,7 +388,7 @@ class PeerTransportKit(_Case):
         self.assertEqual(b"at last", self.wait_for(slow))
 
     def test_refused(self) -> None:
-        """A refusal must come back with its code and text, whether it comes at once or later."""
+        """An RPC error must keep its code and text, whether the handler fails synchronously or later."""
         error = EtcdError("etcdserver: no")
         error.code = Code.NOT_FOUND
         later: Deferred[bytes] = Deferred()
@@ -406,7 +406,7 @@ class PeerTransportKit(_Case):
             self.assertEqual((Code.NOT_FOUND, "etcdserver: no"), (raised.code, raised.message))
 
     def test_no_answer(self) -> None:
-        """A question without an answer must fail with `TimeoutError` in time; a later answer is ignored."""
+        """An RPC with no response must fail with `TimeoutError`; a late response is ignored."""
         late: Deferred[bytes] = Deferred()
         self.at_two.answers = lambda sender, kind, body: late
         asked = self.one.ask(TWO, "word", b"", 2.0)
@@ -422,7 +422,7 @@ class PeerTransportKit(_Case):
     # Snapshots.
 
     def test_snapshot(self) -> None:
-        """An image must arrive whole, with its message; then the sender gets one report."""
+        """A snapshot must arrive intact with its Raft message, and be reported to the sender once."""
         pieces = [bytes([number]) * 10_000 for number in range(30)]
         image = self.send_snapshot(pieces)
         self.until(lambda: self.at_one.reports)
@@ -446,7 +446,7 @@ class PeerTransportKit(_Case):
         self.assertEqual([(TWO, True)], self.at_one.reports)
 
     def test_messages_pass_a_snapshot(self) -> None:
-        """Raft messages must not wait for the end of an image."""
+        """Raft messages must not queue behind a snapshot transfer."""
         ended: list[list[str]] = []
         self.at_two.on_message = lambda message: ended.append(list(self.at_two.sinks[0].ends))
         self.send_snapshot([bytes(1000)] * 200, lambda: self.one.send([self.append(1)]))
@@ -476,7 +476,7 @@ class PeerTransportKit(_Case):
         self.assertEqual(["finish"], self.at_two.sinks[0].ends)
 
     def test_snapshot_that_cannot_be_read(self) -> None:
-        """If the image cannot be read to its end, it is not delivered, and the sink must be aborted."""
+        """A read error on the sender must fail the snapshot transfer and abort the receiver's sink."""
         self.not_delivered(self.send_snapshot([b"x"] * 10, self._break_off))
         self.until(lambda: self.at_two.sinks[0].ends)
         self.assertEqual(["abort"], self.at_two.sinks[0].ends)
@@ -503,7 +503,7 @@ class PeerTransportKit(_Case):
         self.not_delivered(self.send_snapshot([b"x"]))
 
     def test_snapshot_for_a_stranger(self) -> None:
-        """A snapshot for a member that is no peer must be reported as not delivered."""
+        """A snapshot for an unknown member must be reported as not delivered."""
         image = GivenImage([b"x"])
         self.one.send_snapshot(self.snapshot()._replace(to=0x9999), image)
         self.until(lambda: self.at_one.reports)
@@ -512,7 +512,7 @@ class PeerTransportKit(_Case):
     # Stopping.
 
     def test_stop(self) -> None:
-        """After `IPeerTransport.stop`, questions have failed, images are closed, and no message arrives."""
+        """`IPeerTransport.stop` must fail pending RPCs, close snapshots and stop message delivery."""
         self.at_two.answers = lambda sender, kind, body: Deferred()
         self.at_two.finished = Deferred()
         asked = self.one.ask(TWO, "word", b"", 1000.0)

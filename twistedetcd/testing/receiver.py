@@ -1,4 +1,4 @@
-"""Test doubles for what a peer transport calls, and for the images that it sends; they record their calls."""
+"""Recording test doubles for a peer transport's receiver, snapshot source and snapshot sink."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ from twistedetcd.raft.types import Message
 @implementer(IRaftReceiver)
 class RecordingReceiver:
     """
-    A receiver that records its calls.
+    An `IRaftReceiver` that records its calls.
 
     Attributes:
-        messages: Raft messages.
-        batches: How often `received` was called.
+        messages: The Raft messages received.
+        batches: Number of `received` calls.
         lost: Peers that were reported unreachable.
         reports: Outcomes of snapshots: the member, and whether it was delivered.
-        sinks: One for each snapshot that began.
-        refusal: Raised when a snapshot begins.
-        write_error: Raised when a piece of one is to be written.
-        finished: What `RecordingSink.finish` returns.
+        sinks: One sink for each incoming snapshot.
+        refusal: If set, raised when a snapshot transfer starts.
+        write_error: If set, raised when a snapshot chunk is written.
+        finished: The Deferred that `RecordingSink.finish` returns.
         on_message: Called with each raft message.
-        removals: How often `removed` was called.
-        answers: Called with sender, kind and body of each question.
+        removals: Number of `removed` calls.
+        answers: Peer RPC handler, called with the sender, kind and body.
         removed_members: The members that `admit` refuses.
     """
 
@@ -81,11 +81,11 @@ class RecordingReceiver:
 @implementer(IImageSink)
 class RecordingSink:
     """
-    Takes in an image.
+    An `IImageSink` that collects a database snapshot in memory.
 
     Attributes:
         data: The bytes that were written.
-        ends: ``finish`` or ``abort``, as often as it was called.
+        ends: The string ``finish`` or ``abort`` for each call to that method, in order.
     """
 
     def __init__(self, receiver: RecordingReceiver, message: Message) -> None:
@@ -95,7 +95,7 @@ class RecordingSink:
         self.ends: list[str] = []
 
     def write(self, chunk: bytes) -> None:
-        assert not self.ends, "written to after its end"
+        assert not self.ends, "sink was written to after finish or abort"
         if self._receiver.write_error is not None:
             raise self._receiver.write_error
         self.data += chunk
@@ -111,11 +111,11 @@ class RecordingSink:
 @implementer(IImage)
 class GivenImage:
     """
-    An image to send.
+    A fake database snapshot that yields a fixed list of chunks.
 
     Attributes:
-        closed: How often it was closed.
-        half_way: Called when half of it was taken; may raise what reading it may raise.
+        closed: Number of ``close`` calls.
+        half_way: Called before the middle chunk is yielded; may raise to simulate a read error.
     """
 
     def __init__(self, pieces: Sequence[bytes], half_way: Callable[[], object] = int) -> None:

@@ -1,4 +1,4 @@
-"""``python -m twistedetcd.testing.roles``: raft's message handlers by role, as in ``docs/raft.md``."""
+"""``python -m twistedetcd.testing.roles``: print the table of Raft message handlers in ``docs/raft.md``."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def unheard() -> list[str]:
 
 
 def _cell(reaction: Reaction | None) -> str:
-    """Module and function; a star where senders outside the configuration are ignored."""
+    """Format a handler as ``module.function``, starred if it ignores senders outside the configuration."""
     if reaction is None:
         return ""
     module = reaction.__module__.rpartition(".")[2]

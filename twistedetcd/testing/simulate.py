@@ -1,4 +1,4 @@
-"""``python -m twistedetcd.testing.simulate``: clusters under load and in trouble, by their seeds."""
+"""``python -m twistedetcd.testing.simulate``: run seeded cluster simulations with load and faults."""
 
 from __future__ import annotations
 
@@ -15,43 +15,43 @@ from twistedetcd.testing.simulation.nemesis import KINDS, kinds
 from twistedetcd.testing.simulation.run import SECONDS, Outcome, run
 
 LINES = 200
-"""Lines of a transcript that are shown."""
+"""Default number of transcript lines to print."""
 MEMBERS_MAX = 9
-"""The most members of a cluster."""
+"""Maximum size of a simulated cluster."""
 SECONDS_MAX = 86_400.0
-"""The longest run."""
+"""Maximum simulated duration of a run."""
 COLLECT_AFTER = 50_000
-"""So many new objects before the collector looks for garbage: a run is short, and makes little."""
+"""Allocations between garbage collections; high because runs are short and produce little garbage."""
 VIOLATIONS_MAX = 10
-"""Broken promises of a seed that are shown."""
+"""Maximum number of violations printed per seed."""
 
 
 def parser() -> argparse.ArgumentParser:
-    """The options."""
+    """Return the command-line parser."""
     options = argparse.ArgumentParser(
         prog="python -m twistedetcd.testing.simulate",
-        description="Simulate clusters of whole servers with clients and faults, and check what clients "
-        "saw.  The exit status is 1 if a promise was broken.",
+        description="Simulate a cluster with clients and injected faults, and verify the client history.  "
+        "The exit status is 1 if a guarantee was violated.",
     )
     which = options.add_mutually_exclusive_group(required=True)
-    which.add_argument("--seed", type=int, help="run this seed, and show what happened")
-    which.add_argument("--seeds", type=_range, metavar="A-B", help="run these seeds, both ends included")
+    which.add_argument("--seed", type=int, help="run one seed and print its transcript")
+    which.add_argument("--seeds", type=_range, metavar="A-B", help="run an inclusive range of seeds")
     options.add_argument(
-        "--seconds", type=_seconds, default=SECONDS, help=f"how long things go wrong ({SECONDS:g})"
+        "--seconds", type=_seconds, default=SECONDS, help=f"seconds of fault injection (default: {SECONDS:g})"
     )
-    options.add_argument("--members", type=_from(1, MEMBERS_MAX), default=3, help="how many members (3)")
+    options.add_argument("--members", type=_from(1, MEMBERS_MAX), default=3, help="cluster size (default: 3)")
     options.add_argument(
         "--nemesis",
         type=_kinds,
         default=tuple(KINDS),
         metavar="KIND,...",
-        help=f"all (the default) or none, or some of {', '.join(KINDS)}",
+        help=f"faults to inject: all (the default), none, or any of {', '.join(KINDS)}",
     )
     options.add_argument(
-        "--lines", type=_from(0, 10**6), default=LINES, help=f"how much of a transcript to show ({LINES})"
+        "--lines", type=_from(0, 10**6), default=LINES, help=f"transcript lines to print (default: {LINES})"
     )
     options.add_argument(
-        "--jobs", type=_from(1, 1000), default=1, help="how many seeds to run at the same time (1)"
+        "--jobs", type=_from(1, 1000), default=1, help="number of seeds to run in parallel (default: 1)"
     )
     return options
 
@@ -63,12 +63,12 @@ def _range(text: str) -> range:
     except ValueError as error:
         raise argparse.ArgumentTypeError(f"{text!r} is not a range such as 1-500") from error
     if not seeds:
-        raise argparse.ArgumentTypeError(f"there is no seed in {text!r}")
+        raise argparse.ArgumentTypeError(f"there is no seed in {text!r}; put the lower bound first")
     return seeds
 
 
 def _from(least: int, most: int) -> Callable[[str], int]:
-    """Reads a whole number within bounds."""
+    """Return an argparse type that accepts an integer within inclusive bounds."""
 
     def parse(text: str) -> int:
         if not text.lstrip("-").isdecimal() or not least <= int(text) <= most:
@@ -96,7 +96,7 @@ def _kinds(text: str) -> tuple[str, ...]:
 
 
 def describe(outcome: Outcome, lines: int = 0) -> str:
-    """One line on a seed, and what was wrong with it, after the end of its transcript."""
+    """Format a run's outcome: the tail of its transcript, a summary line and any violations."""
     counts = ", ".join(f"{name} {count}" for name, count in outcome.counts.items())
     text = [f"seed {outcome.seed}: {'good' if outcome.good else 'BROKEN'}; {counts}"]
     if outcome.transcript is not None and lines:
@@ -140,7 +140,7 @@ def run_all(options: argparse.Namespace) -> int:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Do what the command line asks for; return the exit status."""
+    """Run the simulations selected on the command line and return the exit status."""
     options = parser().parse_args(arguments)
     if options.seeds is not None:
         return run_all(options)

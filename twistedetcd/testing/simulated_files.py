@@ -1,11 +1,10 @@
 """
-A file system in memory that loses, at a crash, whatever was not synced: for tests and simulations.
+An in-memory file system for tests and simulations that can lose unsynced data in a crash.
 
-What a disk may do to us happens here by a seed: after a crash any subset of the un-synced sectors is there,
-and any subset of the un-synced names that one of them does not contradict.  It fills up, refuses, and is slow
-on demand.  A sync that it refuses ends as on Linux: what did not reach the disk still reads back, and the
-next sync succeeds without it.  A crash makes another disk of what is left, so one moment may be crashed many
-times.
+Faults are seeded.  A crash keeps an arbitrary subset of the unsynced sectors and a consistent subset of the
+unsynced directory changes.  The disk can also fill up, return errors and add latency.  A failed fsync behaves
+as on Linux: unwritten data still reads back from the cache, and the next fsync succeeds without writing it.
+A crash returns a new disk, so the same state can be crashed many times.
 """
 
 from __future__ import annotations
@@ -27,19 +26,19 @@ Keep = Callable[[], bool]
 
 
 class _Inode:
-    """A file's bytes as they read back, and those on the disk where they differ."""
+    """A file's cached contents, plus the on-disk contents of the sectors that differ."""
 
     def __init__(self, data: bytes = b"") -> None:
         self.data = bytearray(data)
         self.size_on_disk = len(data)
         self.on_disk: dict[int, bytes] = {}
-        """By sector: what the disk has instead."""
+        """On-disk contents of each sector that differs from the cache."""
         self.dirty: set[int] = set()
-        """Those of these sectors that the next sync writes."""
+        """The sectors that the next sync will write."""
         self.owner: SimulatedFile | None = None
 
     def touch(self, start: int, end: int) -> None:
-        """Note that the bytes in this range are about to change."""
+        """Mark a byte range dirty and save its on-disk contents; call this before modifying it."""
         sectors = range(start // SECTOR_BYTES, -(-end // SECTOR_BYTES))
         self.dirty.update(sectors)
         for sector in sectors:
@@ -58,14 +57,14 @@ class _Inode:
         self.dirty.clear()
 
     def fail_to_sync(self, keep: Keep) -> None:
-        """Write only some dirty sectors to the disk, and take none for dirty any more."""
+        """Simulate a failed fsync: write only some dirty sectors, but mark all of them clean."""
         for sector in sorted(self.dirty):
             if keep():
                 del self.on_disk[sector]
         self.dirty.clear()
 
     def evict(self) -> None:
-        """Read from the disk again what is not dirty."""
+        """Replace clean cached sectors with their on-disk contents."""
         for sector in sorted(self.on_disk.keys() - self.dirty):
             at = sector * SECTOR_BYTES
             end = min(at + SECTOR_BYTES, len(self.data))
@@ -80,7 +79,7 @@ class _Inode:
         for sector, before in sorted(self.on_disk.items()):
             at = sector * SECTOR_BYTES
             if sector in self.dirty and keep():
-                # The length goes with the data, as far as it must.
+                # The file size grows to cover every sector that survives.
                 size = max(size, min(at + SECTOR_BYTES, len(self.data)))
             else:
                 end = min(at + SECTOR_BYTES, len(kept))
@@ -89,7 +88,7 @@ class _Inode:
 
 
 class _Change(NamedTuple):
-    """A name that went, one that came, or both at once."""
+    """A directory change: an entry removed, created, or both (a rename)."""
 
     gone: str | None
     come: str | None
@@ -97,7 +96,7 @@ class _Change(NamedTuple):
 
 
 class _Directory:
-    """Names, now and at the last sync, and the changes in between, in order."""
+    """A directory's current entries, its last synced entries, and the ordered changes between them."""
 
     def __init__(self) -> None:
         self.names: dict[str, _Inode | _Directory] = {}
@@ -118,7 +117,7 @@ class _Directory:
         for change in self.changes:
             touched = {name for name in (change.gone, change.come) if name is not None}
             if touched & lost or not keep():
-                lost |= touched  # what builds on a lost change is lost with it
+                lost |= touched  # a change that depends on a lost change is lost too
             else:
                 _apply(names, change)
         left = _Directory()
@@ -136,7 +135,7 @@ def _apply(names: dict[str, _Inode | _Directory], change: _Change) -> None:
 
 @implementer(IFile)
 class SimulatedFile:
-    """An open file of a `SimulatedFiles`; it stays with its bytes when they get another name or none."""
+    """An open file on a `SimulatedFiles` disk; it stays valid after a rename or unlink."""
 
     def __init__(self, files: SimulatedFiles, name: str, inode: _Inode) -> None:
         self.name = name
@@ -149,7 +148,7 @@ class SimulatedFile:
         return bytes(self._inode.data[offset : offset + length])
 
     def write(self, offset: int, data: bytes) -> None:
-        """See `IFile.write`.  On a disk that gets full, what fits is written."""
+        """See `IFile.write`.  If the disk fills up, write the bytes that fit and fail with ``ENOSPC``."""
         files, inode = self._files, self._inode
         files.step("write", self.name)
         end = min(offset + len(data), len(inode.data) + files.free_bytes)
@@ -158,14 +157,14 @@ class SimulatedFile:
             inode.data.extend(bytes(max(0, offset - len(inode.data))))
             inode.data[offset:end] = data[: end - offset]
         if end < offset + len(data):
-            raise _refusal(errno.ENOSPC, self.name)
+            raise _os_error(errno.ENOSPC, self.name)
 
     def truncate(self, size: int) -> None:
         """See `IFile.truncate`."""
         files, inode = self._files, self._inode
         files.step("truncate", self.name)
         if size - len(inode.data) > files.free_bytes:
-            raise _refusal(errno.ENOSPC, self.name)
+            raise _os_error(errno.ENOSPC, self.name)
         inode.touch(min(size, len(inode.data)), max(size, len(inode.data)))
         del inode.data[size:]
         inode.data.extend(bytes(size - len(inode.data)))
@@ -201,17 +200,17 @@ class SimulatedFiles:
     A simulated disk.
 
     Args:
-        random: Decides what a crash leaves.
-        capacity_bytes: What all files together may hold; ``None`` for no limit.
+        random: Source of randomness for which unsynced data survives a crash.
+        capacity_bytes: Maximum total size of all files; ``None`` for no limit.
 
     Attributes:
         capacity_bytes: May be changed at any time.
-        before: Each is called with every operation before it is made, as a word and a path: to look on, or
-            to raise what the disk is to refuse it with.  The words: read, write, truncate, sync, create,
-            open, make_directory, rename, remove, remove_directory, sync_directory.
-        seconds: How long an operation takes, by the same two; 0 if not set.
-        busy_seconds: What all operations so far have taken.  No call really takes that long: a simulated
-            thread looks at how far this moved, and a clock that is to show it adds it.
+        before: Hooks called with the operation name and path before each operation; a hook may raise to fail
+            it.  The names are read, write, truncate, sync, create, open, make_directory, rename, remove,
+            remove_directory and sync_directory.
+        seconds: Returns the latency for an operation name and path; latency is 0 if unset.
+        busy_seconds: Total simulated latency so far.  Calls never block; simulated threads and clocks read
+            this counter to account for the delay.
     """
 
     def __init__(self, random: Random, capacity_bytes: int | None = None) -> None:
@@ -226,63 +225,63 @@ class SimulatedFiles:
 
     def crashed(self, chance: float | None = None) -> SimulatedFiles:
         """
-        What a crash at this moment would leave.  This disk is not changed and may be crashed again.
+        Return a new disk with the state after a crash now.  This disk is unchanged.
 
         Args:
-            chance: Of each un-synced sector and name to be there all the same; drawn if not given, often as
-                none or all.
+            chance: Probability that each unsynced sector or directory change survives.  Random by default,
+                with a bias towards 0 and 1.
         """
         left = SimulatedFiles(self._random, self.capacity_bytes)
         left._root = self._root.crashed(self.draw_keep(chance))
         return left
 
     def draw_keep(self, chance: float | None = None) -> Keep:
-        """Decides of one thing after the other whether it reaches the disk; see `crashed`."""
+        """Return a function that randomly decides whether an unsynced change survives; see `crashed`."""
         random = self._random
         if chance is None:
             chance = random.choice((0.0, 1.0, random.random(), random.random()))
         return lambda: random.random() < chance
 
     def evict(self) -> None:
-        """The system needs its memory: all that it takes for synced is read from the disk again."""
+        """Simulate page cache eviction: reload every clean sector from the disk."""
         for inode in _inodes(self._root):
             inode.evict()
 
     def killed(self) -> None:
-        """Let go of every lock, as when the process that had them is killed and the machine goes on."""
+        """Release all file locks, as when the process is killed but the machine stays up."""
         for inode in _inodes(self._root):
             inode.owner = None
 
     def refuse_after(self, count: int, error: int = errno.EIO) -> None:
-        """Make so many more changes, then refuse every further one (but not to read)."""
+        """Allow ``count`` more modifying operations, then fail all later ones; reads still succeed."""
         left = [count]
 
         def refuse(what: str, path: str) -> None:
             if what not in ("read", "open"):
                 if not left[0]:
-                    raise _refusal(error, path)
+                    raise _os_error(error, path)
                 left[0] -= 1
 
         self.before.append(refuse)
 
     @property
     def used_bytes(self) -> int:
-        """What all files together hold."""
+        """Total size of all files."""
         return _used_bytes(self._root)
 
     @property
     def free_bytes(self) -> int:
-        """How much more can be written."""
+        """Free space left on the disk."""
         if self.capacity_bytes is None:
             return 1 << 62
         return max(0, self.capacity_bytes - self.used_bytes)
 
     def step(self, what: str, path: str) -> None:
         """
-        Account for an operation that is about to be made.
+        Run the ``before`` hooks for an operation and add its latency to ``busy_seconds``.
 
         Raises:
-            OSError: The disk refuses.
+            OSError: A hook injected a failure.
         """
         for look in self.before:
             look(what, path)
@@ -298,13 +297,13 @@ class SimulatedFiles:
         node = directory.names.get(name)
         if create:
             if node is not None:
-                raise _refusal(errno.EEXIST, path)
+                raise _os_error(errno.EEXIST, path)
             node = _Inode()
             directory.change(None, name, node)
         if node is None:
-            raise _refusal(errno.ENOENT, path)
+            raise _os_error(errno.ENOENT, path)
         if isinstance(node, _Directory):
-            raise _refusal(errno.EISDIR, path)
+            raise _os_error(errno.EISDIR, path)
         return SimulatedFile(self, path, node)
 
     def exists(self, path: str) -> bool:
@@ -316,7 +315,7 @@ class SimulatedFiles:
         self.step("read", directory)
         found = self._find(directory)
         if isinstance(found, _Inode):
-            raise _refusal(errno.ENOTDIR, directory)
+            raise _os_error(errno.ENOTDIR, directory)
         return sorted(found.names) if found is not None else []
 
     def make_directory(self, path: str) -> None:
@@ -329,7 +328,7 @@ class SimulatedFiles:
                 node = _Directory()
                 directory.change(None, name, node)
             if isinstance(node, _Inode):
-                raise _refusal(errno.EEXIST, path)
+                raise _os_error(errno.EEXIST, path)
             directory = node
 
     def rename(self, source: str, target: str) -> None:
@@ -338,9 +337,9 @@ class SimulatedFiles:
         directory, name = self._parent(source)
         target_directory, target_name = self._parent(target)
         if directory is not target_directory:
-            raise _refusal(errno.EXDEV, target)
+            raise _os_error(errno.EXDEV, target)
         if name not in directory.names:
-            raise _refusal(errno.ENOENT, source)
+            raise _os_error(errno.ENOENT, source)
         directory.change(name, target_name, directory.names[name])
 
     def remove(self, path: str) -> None:
@@ -348,7 +347,7 @@ class SimulatedFiles:
         self.step("remove", path)
         found = self._find(path)
         if isinstance(found, _Directory):
-            raise _refusal(errno.EISDIR, path)
+            raise _os_error(errno.EISDIR, path)
         if found is not None:
             directory, name = self._parent(path)
             directory.change(name, None, None)
@@ -358,7 +357,7 @@ class SimulatedFiles:
         self.step("remove_directory", path)
         found = self._find(path)
         if isinstance(found, _Inode):
-            raise _refusal(errno.ENOTDIR, path)
+            raise _os_error(errno.ENOTDIR, path)
         if found is not None:
             _empty(found)
             directory, name = self._parent(path)
@@ -369,7 +368,7 @@ class SimulatedFiles:
         self.step("sync_directory", path)
         found = self._find(path)
         if not isinstance(found, _Directory):
-            raise _refusal(errno.ENOENT if found is None else errno.ENOTDIR, path)
+            raise _os_error(errno.ENOENT if found is None else errno.ENOTDIR, path)
         found.sync()
 
     def _find(self, path: str) -> _Inode | _Directory | None:
@@ -384,7 +383,7 @@ class SimulatedFiles:
         *_, name = _parts(path)
         parent = self._find(os.path.dirname(os.path.normpath(path)))
         if not isinstance(parent, _Directory):
-            raise _refusal(errno.ENOENT, path)
+            raise _os_error(errno.ENOENT, path)
         return parent, name
 
 
@@ -400,7 +399,7 @@ def _empty(directory: _Directory) -> None:
 
 
 def _inodes(directory: _Directory) -> Iterator[_Inode]:
-    """All files in a directory and below."""
+    """Yield all files under a directory, recursively."""
     for node in directory.names.values():
         if isinstance(node, _Directory):
             yield from _inodes(node)
@@ -412,5 +411,5 @@ def _used_bytes(directory: _Directory) -> int:
     return sum(len(inode.data) for inode in _inodes(directory))
 
 
-def _refusal(code: int, path: str) -> OSError:
+def _os_error(code: int, path: str) -> OSError:
     return OSError(code, os.strerror(code), path)

@@ -1,7 +1,7 @@
 """
-The conformance kit of `ISnapshotter`: one that passes it can tell a restart where to begin.
+Conformance suite for `ISnapshotter`, which stores the Raft snapshots that a member restarts from.
 
-Mix it into a trial test case, and say how to make a snapshotter and how to open it again::
+Mix it into a trial test case and implement ``make`` and ``open_again``::
 
     from twisted.trial.unittest import SynchronousTestCase
     from twistedetcd.testing.snapshotter import SnapshotterKit
@@ -26,17 +26,17 @@ from twistedetcd.raft.types import ConfState, Snapshot
 if TYPE_CHECKING:
     from twisted.trial.unittest import SynchronousTestCase as _Case
 else:
-    _Case = object  # so that trial does not take the kit itself for a test case
+    _Case = object  # keeps trial from collecting the suite itself
 
 JOINT = ConfState((1, 2**64 - 1), (3,), (4, 5), (6,), True)
 
 
 class SnapshotterKit(_Case):
     """
-    Tests of a snapshotter; see the module's text.
+    Test case mixin that verifies an `ISnapshotter` implementation.
 
     Attributes:
-        snapshotter: The one under test, new and empty for each test.
+        snapshotter: The snapshotter under test, new and empty for each test.
     """
 
     snapshotter: ISnapshotter
@@ -53,7 +53,7 @@ class SnapshotterKit(_Case):
         raise NotImplementedError
 
     def saved(self, *places: tuple[int, int]) -> list[Snapshot]:
-        """Save snapshots at these indices and terms; returns them."""
+        """Save a snapshot for each ``(index, term)``, reopen the snapshotter, and return the snapshots."""
         snapshots = [Snapshot(index, term, JOINT, b"state") for index, term in places]
         for snapshot in snapshots:
             self.snapshotter.save(snapshot)
@@ -70,7 +70,7 @@ class SnapshotterKit(_Case):
         self.assertEqual(0, self.snapshotter.purge(1, 100))
 
     def test_newest_first(self) -> None:
-        """Snapshots must come back unchanged, the newest first, by term and then by index."""
+        """Snapshots must load unchanged and newest first, ordered by term and then by index."""
         places = [(10, 1), (300, 1), (20, 2), (2**63, 2**40)]
         saved = self.saved(*places)
         self.assertEqual(saved[::-1], list(self.snapshotter.load()))

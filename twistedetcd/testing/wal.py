@@ -1,7 +1,7 @@
 """
-The conformance kit of `IWAL`: a log that passes it can serve a member.
+Conformance suite for `IWAL`, a member's write-ahead log.
 
-Mix it into a trial test case, and say how to make a log and how to open it again::
+Mix it into a trial test case and implement ``make`` and ``open_again``::
 
     from twisted.trial.unittest import SynchronousTestCase
     from twistedetcd.testing.wal import WALKit
@@ -13,7 +13,7 @@ Mix it into a trial test case, and say how to make a log and how to open it agai
         def open_again(self, wal, index, term):
             return MyLog.open(wal.directory, index, term)
 
-A log whose Deferreds fire later overrides `WALKit.wait_for`, which the kit gives every Deferred to.
+If your WAL completes asynchronously, override `WALKit.wait_for`, which the suite uses to await Deferreds.
 """
 
 from __future__ import annotations
@@ -30,22 +30,22 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
     from twisted.trial.unittest import SynchronousTestCase as _Case
 else:
-    _Case = object  # so that trial does not take the kit itself for a test case
+    _Case = object  # keeps trial from collecting the suite itself
 
 VOTERS = ConfState(voters=(1, 2, 3), learners=(4,))
 
 
 def entry(index: int, size: int = 100, term: int = 1) -> Entry:
-    """An entry that can be told from others."""
+    """Return a log entry whose payload is derived from its index."""
     return Entry(term, index, bytes([index % 255 + 1]) * size)
 
 
 class WALKit(_Case):
     """
-    Tests of a log; see the module's text.
+    Test case mixin that verifies an `IWAL` implementation.
 
     Attributes:
-        wal: The log under test, new and empty for each test.
+        wal: The WAL under test, new and empty for each test.
     """
 
     wal: IWAL
@@ -57,11 +57,11 @@ class WALKit(_Case):
         self.wal.close()
 
     def make(self) -> IWAL:
-        """Return a new log."""
+        """Return a new, empty WAL."""
         raise NotImplementedError
 
     def open_again(self, wal: IWAL, index: int, term: int) -> IWAL:
-        """Open a closed log again, to be read from a snapshot on; nothing is read yet."""
+        """Reopen a closed WAL at the snapshot with this index and term, without reading it yet."""
         raise NotImplementedError
 
     def wait_for(self, done: Deferred[Any]) -> Any:
@@ -69,36 +69,36 @@ class WALKit(_Case):
         return self.successResultOf(done)
 
     def save(self, *entries: Entry, state: HardState | None = None) -> None:
-        """Save, and wait for it."""
+        """Save entries and a hard state, and wait for completion."""
         self.assertIsNone(self.wait_for(self.wal.save(state, entries)))
 
     def save_snapshot(self, index: int, term: int = 1) -> None:
-        """Save a snapshot's record, and wait for it."""
+        """Save a snapshot record and wait for completion."""
         self.assertIsNone(self.wait_for(self.wal.save_snapshot(index, term, VOTERS)))
 
     def read_again(self, index: int = 0, term: int = 1) -> Recovered:
-        """Close the log, open it again, and read it."""
+        """Close the WAL, reopen it at the given snapshot, and return its contents."""
         self.wal.close()
         self.wal = self.open_again(self.wal, index, term if index else 0)
         return self.wal.read_all()
 
     def refused(self, index: int, term: int = 1) -> None:
-        """Check that the log refuses to be read from that snapshot on."""
+        """Assert that reading the WAL from the given snapshot raises `WALSnapshotError`."""
         with self.assertRaises(WALSnapshotError):
             self.read_again(index, term)
 
     def test_contract(self) -> None:
-        """The log must provide `IWAL`."""
+        """The WAL must provide `IWAL`."""
         verifyObject(IWAL, self.wal)
 
     def test_empty(self) -> None:
-        """A new log holds nothing, and saving nothing is allowed."""
+        """A new WAL is empty, and an empty save is allowed."""
         self.save()
         recovered = self.read_again()
         self.assertEqual((HardState(), []), (recovered.hard_state, recovered.entries))
 
     def test_read_again(self) -> None:
-        """The last hard state and all entries come back, as they were, of whatever type and size."""
+        """The last hard state and entries of every type and size must read back unchanged."""
         entries = [entry(1), entry(2, size=0), Entry(1, 3, b"x", 1), Entry(2, 4, bytes(70_000), 2)]
         self.save(*entries[:2], state=HardState(1, 1, 0))
         self.save(*entries[2:], state=HardState(2, 0, 2))
@@ -106,7 +106,7 @@ class WALKit(_Case):
         self.assertEqual((HardState(2, 0, 2), entries), (recovered.hard_state, recovered.entries))
 
     def test_goes_on(self) -> None:
-        """After each of many restarts, the log must have all that was saved before."""
+        """The WAL must keep all saved data across repeated restarts."""
         entries = [entry(index) for index in range(1, 40)]
         for one in entries:
             self.save(one, state=HardState(1, 1, one.index - 1))
@@ -115,13 +115,13 @@ class WALKit(_Case):
             self.assertEqual(HardState(1, 1, one.index - 1), recovered.hard_state)
 
     def test_commit_alone(self) -> None:
-        """A hard state of which only the commit index moved must be saved by `IWAL.close` at the latest."""
+        """A change to only the commit index must be persisted by `IWAL.close` at the latest."""
         self.save(entry(1), state=HardState(1, 1, 0))
         self.save(state=HardState(1, 1, 1))
         self.assertEqual(HardState(1, 1, 1), self.read_again().hard_state)
 
     def test_lower_index_replaces(self) -> None:
-        """An entry replaces the one of its index and all after it."""
+        """Saving an entry at an existing index discards the old entry and all later ones."""
         self.save(*[entry(index) for index in range(1, 6)])
         self.save(entry(3, term=2))
         self.assertEqual([entry(1), entry(2), entry(3, term=2)], self.read_again().entries)
@@ -157,7 +157,7 @@ class WALKit(_Case):
         self.assertEqual([entry(5)], self.read_again(4).entries)
 
     def test_snapshot_from_a_leader(self) -> None:
-        """After the record of a snapshot far ahead, the entries after that snapshot can be saved."""
+        """Entries can be appended after a snapshot that is far ahead of the last entry."""
         self.save(entry(1))
         self.save_snapshot(500, 2)
         self.save(entry(501, term=2), state=HardState(2, 0, 501))
@@ -176,7 +176,7 @@ class WALKit(_Case):
         self.assertEqual((HardState(1, 1, 8), entries), (recovered.hard_state, recovered.entries))
 
     def test_release_and_purge(self) -> None:
-        """After a release and a purge, a start at the snapshot must have all it needs; the size falls."""
+        """Purging released segments must shrink the WAL and keep all entries after the snapshot."""
         entries = [entry(index) for index in range(1, 31)]
         for one in entries:
             self.save(one, state=HardState(1, 1, one.index - 1))
@@ -195,7 +195,7 @@ class WALKit(_Case):
         self.assertEqual([*entries[24:], entry(31)], self.read_again(24).entries)
 
     def test_purge_keeps_what_was_not_released(self) -> None:
-        """`IWAL.purge` must keep all that was not released, however little is to be kept."""
+        """`IWAL.purge` must keep all unreleased entries, regardless of ``keep``."""
         entries = [entry(index) for index in range(1, 10)]
         for one in entries:
             self.save(one)
