@@ -58,7 +58,7 @@ class CheckTests(CtlCase):
     def test_interrupted(self) -> None:
         """A signal ends it early, and no key is left either."""
         self.later(1.0, self.inside.interrupt)
-        self.assertEqual("interrupted; its keys are deleted", self.refused("check perf", 1))
+        self.assertEqual("interrupted; the test keys were deleted", self.refused("check perf", 1))
         self.assertEqual("", self.done("get '' --prefix --keys-only"))
 
     def test_datascale(self) -> None:

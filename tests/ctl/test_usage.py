@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import io
 import json
+import os
+import shlex
 
 from tests.ctl import CtlCase
 from twistedetcd.ctl.commands import every_command, find
@@ -11,7 +13,33 @@ from twistedetcd.ctl.globals import GLOBAL_FLAGS
 
 
 class HelpTests(CtlCase):
-    """What the program says of itself."""
+    """Help and usage screens."""
+
+    def test_examples(self) -> None:
+        """Every command's help shows an example that selects that command and passes its argument checks."""
+
+        class AcceptedError(Exception):
+            """The command accepted its arguments and tried to connect."""
+
+        def connect(*arguments, **options):
+            raise AcceptedError
+
+        self.patch(self.inside, "connect", connect)
+        directory = self.mktemp()  # "snapshot save" opens its file before connecting
+        os.mkdir(directory)
+        self.addCleanup(os.chdir, os.getcwd())
+        os.chdir(directory)
+        for command in every_command():
+            if command.run is None:
+                continue
+            self.assertEqual(command, find(shlex.split(command.example)).command)
+            for topic in (command.name, command.name.split()[0]):
+                self.assertIn(f"\n  etcdctl {command.example}\n", self.done(f"{topic} --help"))
+            if command.name in ("completion", "help", "version"):
+                self.done(command.example)
+                continue
+            stdin = b"\n\n\n" if command.name == "txn" else b"password\npassword\n"
+            self.assertRaises(AcceptedError, self.run_line, command.example, stdin)
 
     def test_complete(self) -> None:
         """Help names every command, and that of a command every flag; those of etcd 3.7, too."""
@@ -24,21 +52,21 @@ class HelpTests(CtlCase):
                 self.assertRegex(own, rf"--{flag.name}\W")
 
     def test_after_mistake(self) -> None:
-        """A flag that is none is answered with the usage as etcdctl 3.6 prints it, on the standard output."""
+        """An unknown flag prints the short usage screen on stdout, and the error on stderr."""
         told = self.run_line("lease grant 5 --nope")
         self.assertEqual((1, "Error: unknown flag: --nope\n\n"), (told.status, told.errors))
         beginning = """\
 NAME:
-  lease grant - Creates leases
+  lease grant - Create a lease with a TTL in seconds
 
 USAGE:
-  etcdctl lease grant <ttl> [flags]
+  etcdctl lease grant [flags] <ttl>
 
 OPTIONS:
-  -h, --help[=false]\thelp for grant
+  -h, --help[=false]\tShow this command's full help
 
 GLOBAL OPTIONS:
-      --cacert=""\t\t\t\tverify certificates of TLS-enabled secure servers using this CA bundle
+      --cacert=""\t\t\t\tPEM file of the CAs trusted to sign server certificates
 """
         self.assertEqual(beginning, told.output[: len(beginning)])
         self.assertNotIn("auth-jwt-token", told.output)
@@ -46,7 +74,7 @@ GLOBAL OPTIONS:
     def test_groups(self) -> None:
         """A group alone, or with a command that it does not have, shows what it has."""
         shown = self.done("lease")
-        self.assertIn("\n  keep-alive\tKeeps leases alive (renew)\n", shown)
+        self.assertIn("\n  keep-alive\tRenew a lease until interrupted\n", shown)
         self.assertEqual(shown, self.done("lease nope"))
         self.assertEqual(self.done("lease grant -h"), self.done("help lease grant"))
 

@@ -101,7 +101,15 @@ class Runner:
         text = "".join(line for line in text.splitlines(keepends=True) if not line.startswith('{"level"'))
         for pattern, word in HIDDEN:
             text = pattern.sub(word, text)
-        return text
+        return _usage_outline(text) if text.startswith("NAME:\n") else text
+
+
+def _usage_outline(text: str) -> str:
+    """Reduce a usage screen to its command, subcommands, flags and defaults; the wording is our own."""
+    lines = text.splitlines()
+    command = lines[1].partition(" - ")[0].strip()
+    entries = [line.partition("\t")[0].strip() for line in lines if "\t" in line]
+    return f"usage of {command}: {' '.join(entries)}"
 
 
 def _become(program: str, words: Sequence[str], directory: Path, prefix: str) -> None:

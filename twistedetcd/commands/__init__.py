@@ -1,9 +1,9 @@
 """
-commands: what the command lines of ``twistedetcdctl`` and ``twistedetcdutl`` have in common.
+Command-line support shared by ``twistedetcdctl`` and ``twistedetcdutl``.
 
-- ``flags``: flags as etcd's tools take them; ``numbers``: how Go reads what they are set to;
-- ``printing``: tables and sizes as those tools print them.
+- ``flags``: flag parsing; ``numbers``: Go-compatible parsing of flag values.
+- ``printing``: tables and byte sizes; ``progress``: the progress bar.
 
-Never: a word that differs from theirs; scripts know them.
-May import nothing but the standard library, for both start quickly.
+Output and error messages match etcd's tools exactly, because scripts depend on them.  The package avoids
+third-party imports so that both programs start quickly.
 """

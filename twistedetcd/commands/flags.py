@@ -1,8 +1,8 @@
 """
-The flags of etcd's command lines: ``--name=value``, ``--name value``, ``-n value``, anywhere among the words.
+Flag parsing with the syntax and error messages of Go's ``pflag``, which etcd's tools use.
 
-A switch stands alone, or has its value after an equals sign.  After ``--`` come only words.  The rules and
-the words of refusals are those of Go's ``pflag``, which etcd's tools use.
+``--name=value``, ``--name value`` and ``-n value`` may appear anywhere among the positional arguments.  A
+boolean flag takes a value only after ``=``.  Everything after ``--`` is positional.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from twistedetcd.commands.numbers import UINT64, parse_bool, parse_duration, par
 
 
 class MisuseError(Exception):
-    """A command is not used like that; the program shows how."""
+    """An invalid command line, for which the program prints the usage screen."""
 
 
 class Kind(NamedTuple):
     """
-    What a flag can be set to.
+    The type of a flag's value.
 
     Attributes:
-        parse: Makes the value of a text; raises `ValueError`.
-        is_switch: Whether the flag alone means true.
-        adds: Whether a flag that is given again adds to what it was set to, instead of replacing it.
+        parse: Converts text to a value, or raises `ValueError`.
+        is_switch: Whether the flag means true when given without a value.
+        adds: Whether repeating the flag appends to its value instead of replacing it.
     """
 
     parse: Callable[[str], Any]
@@ -46,15 +46,15 @@ LIST = Kind(_words, adds=True)
 
 class Flag(NamedTuple):
     """
-    A flag of a command.
+    The definition of a command-line flag.
 
     Attributes:
-        name: Without the two hyphens.
-        kind: What it can be set to.
-        default: As somebody would type it.
-        about: What it is for.
-        short: The letter that stands for it after one hyphen.
-        is_later: Whether etcd 3.6 does not have it: then it is not named after a mistake, only in the help.
+        name: The long name, without leading hyphens.
+        kind: The value type.
+        default: The default value in command-line syntax.
+        about: The help text.
+        short: The one-letter alias, if any.
+        is_later: Whether the flag is newer than etcd 3.6, and therefore listed only by ``--help``.
     """
 
     name: str
@@ -66,20 +66,20 @@ class Flag(NamedTuple):
 
     @property
     def title(self) -> str:
-        """How a refusal names it."""
+        """The flag's name as shown in error messages."""
         return f"-{self.short}, --{self.name}" if self.short else f"--{self.name}"
 
     @property
     def initial(self) -> Any:
-        """Its value when nobody sets it."""
+        """The flag's parsed default value."""
         return self.kind.parse(self.default)
 
     def read(self, text: str) -> Any:
         """
-        Make the value of a text.
+        Parse a value for this flag.
 
         Raises:
-            MisuseError: It cannot be set to that.
+            MisuseError: The value is invalid.
         """
         try:
             return self.kind.parse(text)
@@ -90,17 +90,17 @@ class Flag(NamedTuple):
 
 def parse_flags(line: Sequence[str], flags: Iterable[Flag]) -> tuple[list[str], dict[str, Any]]:
     """
-    Separate words and flags.
+    Split a command line into positional arguments and flag values.
 
     Args:
-        line: Both.
-        flags: Those that there are.
+        line: The arguments to parse.
+        flags: The accepted flags.
 
     Returns:
-        The words, and the values of the flags that were given, by their names.
+        The positional arguments, and the values of the given flags by name.
 
     Raises:
-        MisuseError: A flag is not known, has no value, or one that it cannot have.
+        MisuseError: A flag is unknown, or its value is missing or invalid.
     """
     names = {flag.name: flag for flag in flags}
     letters = {flag.short: flag for flag in names.values() if flag.short}
@@ -133,7 +133,7 @@ def _long(word: str, rest: list[str], names: Mapping[str, Flag], given: dict[str
 
 
 def _short(word: str, rest: list[str], letters: Mapping[str, Flag], given: dict[str, Any]) -> None:
-    """Read ``-w json``, ``-wjson``, ``-w=json``, or several switches such as ``-il``."""
+    """Parse a short flag: ``-w json``, ``-wjson``, ``-w=json``, or combined booleans such as ``-il``."""
     left = word[1:]
     while left:
         letter, left = left[0], left[1:]

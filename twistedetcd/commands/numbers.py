@@ -1,7 +1,7 @@
 """
-Numbers, switches and durations as Go's ``strconv`` and ``time`` read them, and what they say of others.
+Parsing of integers, booleans and durations, compatible with Go's ``strconv`` and ``time`` packages.
 
-The words are those that etcd's tools print, so they are here to the letter.
+The error messages match Go's exactly, because etcd's tools print them.
 """
 
 from __future__ import annotations
@@ -35,21 +35,21 @@ _PART = re.compile(r"([0-9]*)(\.?)([0-9]*)([^0-9.]*)", re.ASCII)
 
 
 def quoted(text: str) -> str:
-    """Text in double quotes, escaped as Go does it; bytes that are no UTF-8 are lone surrogates in it."""
+    """Quote text like Go's ``%q``, treating surrogate escapes as the invalid UTF-8 bytes they represent."""
     return quoted_bytes(text.encode("utf-8", "surrogateescape"))
 
 
 def parse_int(text: str, base: int = 10, allowed: range = INT64) -> int:
     """
-    Read a whole number.
+    Parse an integer in Go syntax.
 
     Args:
-        text: Its digits.
-        base: 10, 16, or 0 for what a prefix such as ``0x`` says.
-        allowed: The numbers that there are: `INT64` or `UINT64`; the latter have no signs.
+        text: The text to parse.
+        base: 10, 16, or 0 to infer the base from a prefix such as ``0x``.
+        allowed: The valid range: `INT64`, or `UINT64`, which also forbids a sign.
 
     Raises:
-        ValueError: It is none of them.
+        ValueError: The text is malformed or out of range.
     """
     function = "ParseInt" if allowed.start < 0 else "ParseUint"
     digits = text[1:] if allowed.start < 0 and text[:1] in ("+", "-") else text
@@ -66,10 +66,10 @@ def parse_int(text: str, base: int = 10, allowed: range = INT64) -> int:
 
 def parse_bool(text: str) -> bool:
     """
-    Read a switch.
+    Parse a boolean in Go syntax, such as ``true``, ``F`` or ``1``.
 
     Raises:
-        ValueError: It is neither on nor off.
+        ValueError: The text is not a boolean.
     """
     if text not in _TRUE | _FALSE:
         raise ValueError(f"strconv.ParseBool: parsing {quoted(text)}: invalid syntax")
@@ -78,10 +78,10 @@ def parse_bool(text: str) -> bool:
 
 def parse_duration(text: str) -> float:
     """
-    Read a duration, such as ``5s`` or ``1m30s``, in seconds.
+    Parse a duration such as ``5s`` or ``1m30s``, and return it in seconds.
 
     Raises:
-        ValueError: It is none.
+        ValueError: The text is malformed or out of range.
     """
     rest = text[1:] if text[:1] in ("+", "-") else text
     if rest == "0":
@@ -108,7 +108,7 @@ def parse_duration(text: str) -> float:
 
 
 def duration_text(seconds: float) -> str:
-    """A duration as Go writes it: ``1m30s``, ``2.5s``, ``3.70328ms``."""
+    """Format a duration as Go does: ``1m30s``, ``2.5s``, ``3.70328ms``."""
     nanoseconds = round(seconds * 10**9)
     for unit in ("ns", "µs", "ms"):
         if 0 < nanoseconds < 1000 * _NANOSECONDS[unit]:

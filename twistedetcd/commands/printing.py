@@ -1,4 +1,4 @@
-"""Tables, columns and sizes as etcd's tools print them."""
+"""Formatting of tables, columns and byte sizes, matching etcd's tools."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _CELL_MAX = 30
 
 
 def table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    """A table with a border: titles in capitals in the middle of their columns, cells at the right."""
+    """Format a bordered table with centred upper-case headers and right-aligned cells."""
     titles = [head.replace("_", " ").upper() for head in heads]
     whole = list(rows)
     lines = [line for row in whole for line in zip_longest(*map(_folded, row), fillvalue="")]
@@ -35,10 +35,10 @@ def _row(cells: Iterable[str]) -> str:
 
 
 def _folded(cell: str) -> list[str]:
-    """Cut a long cell at blanks into lines that are as even as can be, by least squares of what is free."""
+    """Word-wrap a long cell, minimizing the sum of squares of each line's unused width."""
     words = cell.split(" ")
     most = max(_CELL_MAX, *map(len, words)) if len(cell) > _CELL_MAX else len(cell)
-    best: list[tuple[int, list[str]]] = [(0, [])]  # of the last words: none, one, two...
+    best: list[tuple[int, list[str]]] = [(0, [])]  # best[n]: the cost and lines for the last n words
     for start in reversed(range(len(words))):
         rest = " ".join(words[start:])
         if len(rest) <= most:
@@ -56,7 +56,7 @@ def _folded(cell: str) -> list[str]:
 
 
 def columns(text: str) -> str:
-    """Align what follows a tab in neighbouring lines, by more tabs."""
+    """Insert tabs to align the second column of consecutive tab-separated lines."""
     return "\n".join(_aligned(text.split("\n")))
 
 
@@ -77,7 +77,7 @@ def _aligned(lines: Sequence[str]) -> Iterator[str]:
 
 
 def human(size: int) -> str:
-    """A size in units of a thousand, with one decimal below ten."""
+    """Format a byte count in SI units, such as ``2.1 GB`` or ``25 kB``."""
     if size < 10:
         return f"{size} B"
     power = floor(log(size, 1000) + 1e-9)

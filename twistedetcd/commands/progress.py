@@ -1,4 +1,4 @@
-"""Shows on a terminal how much of long work is done."""
+"""A terminal progress bar for long-running commands."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ from collections.abc import Callable
 from typing import TypeAlias
 
 Progress: TypeAlias = Callable[[float], None]
-"""Is told how much is done, as a number between 0 and 1, which it is told once."""
+"""A callback that receives the completed fraction, from 0 to 1.  Report 1 only once, at the end."""
 ALMOST = 0.99
-"""The most that is done before the end."""
+"""The highest fraction to report while work is still in progress."""
 _BAR = 40
 
 
 def progress() -> Progress:
-    """What draws a bar on stderr, if that is a terminal; else nobody looks, and nothing is written."""
+    """Return a callback that draws a progress bar on stderr, or does nothing if that is not a terminal."""
     return _show if sys.stderr.isatty() else _ignore
 
 
 def _show(done: float) -> None:
-    """Draw how much is done, over what was drawn before."""
+    """Redraw the progress bar in place."""
     bar = "#" * round(done * _BAR)
     print(f"\r[{bar:{_BAR}}] {done:4.0%}", end="\n" if done >= 1 else "", file=sys.stderr, flush=True)
 
 
 def _ignore(done: float) -> None:
-    """Say nothing."""
+    """Discard a progress report."""

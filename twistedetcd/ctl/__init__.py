@@ -1,15 +1,13 @@
 """
-ctl: ``twistedetcdctl``, for the keys, members and users of a running cluster; it does as ``etcdctl``.
+``twistedetcdctl``: an ``etcdctl``-compatible command-line client for a running cluster.
 
-- ``main``: the command line; ``commands``: what there is, found by name; ``usage``, ``shells``: its help;
-- ``globals``: the flags of all commands, and their variables; ``invocation``: what a command works with;
-- ``process``, ``connecting``, ``discovery``: the reactor, and the way to the cluster;
-- ``display``: how answers are written, with ``fields`` and ``gojson`` for two of the formats;
-- ``keyboard``, ``reading``: what people type while a command runs;
-- the others: a group of commands each, which is imported when one of them is called.
+- ``main``: entry point; ``commands``: command lookup; ``usage``, ``shells``: help and shell completion.
+- ``globals``: global flags and their environment variables; ``invocation``: the context passed to a command.
+- ``process``, ``connecting``, ``discovery``: the reactor and cluster connections.
+- ``display``, ``fields``, ``gojson``: output formats; ``keyboard``, ``reading``: interactive input.
+- Most other modules define a group of commands, imported on demand through ``commands.MODULES``.
 
-Yours to change: add a command to its group, and a new group to ``commands.MODULES``.
-With care: words, exit statuses and the order of checks; scripts know those of ``etcdctl``.
-Never: a way to the cluster beside `IChannel`.  Only ``check datascale`` reads a page, too, since no call
-tells how much memory a member uses.
+Output, error messages, exit statuses and the order of argument checks match ``etcdctl``, because scripts
+depend on them.  Commands reach the cluster only through `IChannel`, except that ``check datascale`` also
+fetches ``/metrics``: no RPC reports a member's memory usage.
 """

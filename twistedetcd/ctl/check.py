@@ -1,4 +1,4 @@
-"""``check``: how a cluster does under some load, by the measures of ``etcdctl``."""
+"""The ``check`` commands: load tests with the workloads and pass criteria of ``etcdctl``."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _NAMES = {
 
 
 class _Load(NamedTuple):
-    """Puts in a second, or in all; and how many at a time."""
+    """A workload: puts (per second for ``perf``, in total for ``datascale``) and concurrent clients."""
 
     puts: int
     clients: int
@@ -61,14 +61,14 @@ _SCALE = {
 }
 
 
-class _Puts:
+class _LoadGenerator:
     """
-    Puts random keys, and measures it.
+    A load generator that writes random keys and records latencies and errors.
 
     Args:
-        ctl: The invocation.
-        key_bytes: How long a key is behind the prefix.
-        value: What each key gets.
+        ctl: The command's context.
+        key_bytes: Key length, excluding the prefix.
+        value: The value written to every key.
     """
 
     def __init__(self, ctl: Invocation, key_bytes: int, value: bytes) -> None:
@@ -80,7 +80,7 @@ class _Puts:
         self._value = value
 
     async def put(self) -> None:
-        """Put one key."""
+        """Write one random key and record the latency."""
         ctl, clock = self._ctl, self._ctl.outside.reactor
         key = self._prefix + os.urandom(8) + self._padding
         channel = await ctl.channel()
@@ -91,8 +91,8 @@ class _Puts:
             self.failures[ctl.explained(error)] += 1
         self.seconds.append(clock.seconds() - began)
 
-    def tell_failures(self) -> None:
-        """Say what went wrong, if anything did."""
+    def print_failures(self) -> None:
+        """Print each distinct error with its count."""
         if self.failures:
             lines = (f"FAIL: ERROR({reason}) -> {times}" for reason, times in self.failures.items())
             self._ctl.output.lines(["FAIL: too many errors", *lines])
@@ -105,16 +105,16 @@ def _load(ctl: Invocation, loads: dict[str, _Load]) -> _Load:
     return loads[_NAMES[name]]
 
 
-async def _look(ctl: Invocation, hint: str) -> None:
-    """See that the prefix is free."""
+async def _require_empty_prefix(ctl: Invocation, hint: str) -> None:
+    """Raise `CommandError` if keys already exist under the test prefix."""
     where = ctl.flags["prefix"]
     found = await ctl.call("KV/Range", RangeRequest(**range_of(*prefix(os.fsencode(where))), limit=1))
     if found.kvs:
         raise CommandError(f"prefix {quoted(where)} has keys. Delete with {hint} first", INVALID_INPUT)
 
 
-async def _together(clients: int, work: Callable[[], Awaitable[None]]) -> None:
-    """Do something several times at the same time."""
+async def _run_concurrently(clients: int, work: Callable[[], Awaitable[None]]) -> None:
+    """Run ``work`` once per client, concurrently, and wait for all to finish."""
 
     async def one() -> None:
         await work()
@@ -123,7 +123,7 @@ async def _together(clients: int, work: Callable[[], Awaitable[None]]) -> None:
 
 
 async def _clean(ctl: Invocation, compacts: bool) -> None:
-    """Delete the keys; compact and defragment if that is wanted."""
+    """Delete the test keys, then compact the history if ``compacts`` is true."""
     channel = await ctl.channel()
     request = DeleteRangeRequest(**range_of(*prefix(os.fsencode(ctl.flags["prefix"]))))
     answer: Any = await channel.call("/etcdserverpb.KV/DeleteRange", request, CLEANUP_SECONDS)
@@ -146,42 +146,42 @@ async def _defragment(ctl: Invocation) -> None:
 async def _perf(ctl: Invocation) -> None:
     load = _load(ctl, _PERF)
     clock, where = ctl.outside.reactor, ctl.flags["prefix"]
-    await _look(ctl, f"'{ctl.program} del --prefix {where}'")
-    puts = _Puts(ctl, 256, bytes(1024))
-    tell, numbers, began = progress(), count(), clock.seconds()
-    is_over = False
+    await _require_empty_prefix(ctl, f"'{ctl.program} del --prefix {where}'")
+    puts = _LoadGenerator(ctl, 256, bytes(1024))
+    report, numbers, began = progress(), count(), clock.seconds()
+    is_interrupted = False
 
     def end(_: None) -> None:
-        nonlocal is_over
-        is_over = True
+        nonlocal is_interrupted
+        is_interrupted = True
 
     ctl.outside.interrupted().addCallback(end)
 
     async def work() -> None:
-        while not is_over and (due := next(numbers) / load.puts) < PERF_SECONDS:
+        while not is_interrupted and (due := next(numbers) / load.puts) < PERF_SECONDS:
             early = began + due - clock.seconds()
             if early > 0:
                 await ctl.pause(early)
             await puts.put()
-            tell(min(due / PERF_SECONDS, ALMOST))
+            report(min(due / PERF_SECONDS, ALMOST))
 
-    await _together(load.clients, work)
-    tell(1.0)
+    await _run_concurrently(load.clients, work)
+    report(1.0)
     total = clock.seconds() - began
     await _clean(ctl, ctl.flags["auto-compact"])
-    if is_over:
-        raise CommandError("interrupted; its keys are deleted")
+    if is_interrupted:
+        raise CommandError("interrupted; the test keys were deleted")
     if ctl.flags["auto-defrag"]:
         await _defragment(ctl)
-    if not _judge(ctl, puts, load, total):
+    if not _report_results(ctl, puts, load, total):
         ctl.output.lines(["FAIL"])
         raise CommandError("")
     ctl.output.lines(["PASS"])
 
 
-def _judge(ctl: Invocation, puts: _Puts, load: _Load, total_seconds: float) -> bool:
-    """Say how it went, and return whether that is well."""
-    puts.tell_failures()
+def _report_results(ctl: Invocation, puts: _LoadGenerator, load: _Load, total_seconds: float) -> bool:
+    """Print throughput and latency results, and return whether the check passed."""
+    puts.print_failures()
     rate = len(puts.seconds) / total_seconds
     average = sum(puts.seconds) / len(puts.seconds)
     deviation = sqrt(sum((one - average) ** 2 for one in puts.seconds) / len(puts.seconds))
@@ -201,38 +201,38 @@ def _judge(ctl: Invocation, puts: _Puts, load: _Load, total_seconds: float) -> b
 
 async def _datascale(ctl: Invocation) -> None:
     load = _load(ctl, _SCALE)
-    await _look(ctl, f"{ctl.program} del --prefix {ctl.flags['prefix']}")
+    await _require_empty_prefix(ctl, f"{ctl.program} del --prefix {ctl.flags['prefix']}")
     [endpoint, *_] = await ctl.endpoints()
     before = _memory_bytes(ctl, endpoint, "before")
-    puts = _Puts(ctl, 512, bytes(512))
+    puts = _LoadGenerator(ctl, 512, bytes(512))
     ctl.output.lines(
         [
             f"Start data scale check for work load [{load.puts} key-value pairs, 1024 bytes per key-value, "
             f"{load.clients} concurrent clients]."
         ]
     )
-    tell, numbers = progress(), count()
+    report, numbers = progress(), count()
 
     async def work() -> None:
         while (number := next(numbers)) < load.puts:
             await puts.put()
-            tell(min(number / load.puts, ALMOST))
+            report(min(number / load.puts, ALMOST))
 
-    await _together(load.clients, work)
-    tell(1.0)
+    await _run_concurrently(load.clients, work)
+    report(1.0)
     after = _memory_bytes(ctl, endpoint, "after")
     await _clean(ctl, ctl.flags["auto-compact"])
     if ctl.flags["auto-defrag"]:
         await _defragment(ctl)
     if puts.failures:
-        puts.tell_failures()
+        puts.print_failures()
         raise CommandError("")
     used = (after - before) / 1024**2
     ctl.output.lines([f"PASS: Approximate system memory used : {used:.2f} MB."])
 
 
 def _memory_bytes(ctl: Invocation, endpoint: str, when: str) -> float:
-    """How much memory a member uses, as its metrics say: no call of the API tells that."""
+    """Return a member's resident memory from ``/metrics``; no RPC reports it."""
     settings = ctl.settings
     url = endpoint if "://" in endpoint else f"http://{endpoint}"
     context = None
@@ -255,45 +255,33 @@ def _memory_bytes(ctl: Invocation, endpoint: str, when: str) -> float:
     raise CommandError("")
 
 
-def _flags(name: str, about: str) -> tuple[Flag, ...]:
+def _flags(name: str, loads: dict[str, _Load], unit: str) -> tuple[Flag, ...]:
+    sizes = ", ".join(f"{size} ({load.puts})" for size, load in loads.items())
     return (
-        Flag(
-            "auto-compact",
-            SWITCH,
-            "false",
-            "Compact storage with last revision after test is finished.",
-        ),
-        Flag("auto-defrag", SWITCH, "false", "Defragment storage after test is finished."),
-        Flag(
-            "load",
-            TEXT,
-            "s",
-            f"The {about} check's workload model. Accepted workloads: s(small), m(medium), l(large), "
-            f"xl(xLarge){'' if name == 'datascale' else _MORE}",
-        ),
-        Flag("prefix", TEXT, f"/etcdctl-check-{name}/", f"The prefix for writing the {about} check's keys."),
+        Flag("auto-compact", SWITCH, "false", "Afterwards, discard the history of all keys in the cluster"),
+        Flag("auto-defrag", SWITCH, "false", "Afterwards, defragment the database of each endpoint"),
+        Flag("load", TEXT, "s", f"Workload size in {unit}: {sizes}"),
+        Flag("prefix", TEXT, f"/etcdctl-check-{name}/", "Unused key prefix under which the test keys go"),
     )
 
 
-_MORE = (
-    ". Different workload models use different configurations in terms of number of clients and expected "
-    "throughput."
-)
 COMMANDS = (
-    Command("check", "<subcommand>", "commands for checking properties of the etcd cluster"),
+    Command("check", "<subcommand>", "Run load tests against the cluster"),
     Command(
         "check perf",
-        "[options]",
-        "Check the performance of the etcd cluster",
+        "",
+        "Test write throughput and latency for one minute",
         _perf,
-        _flags("perf", "performance"),
+        _flags("perf", _PERF, "puts per second"),
+        example="check perf --load=m",
     ),
     Command(
         "check datascale",
-        "[options]",
-        "Check the memory usage of holding data for different workloads on a given server endpoint.",
+        "",
+        "Measure how much memory a member needs for a number of keys",
         _datascale,
-        _flags("datascale", "datascale"),
-        "With several endpoints, the memory is that of the first one.",
+        _flags("datascale", _SCALE, "keys"),
+        "If several endpoints are given, memory is measured on the first.",
+        example="check datascale --load=m",
     ),
 )

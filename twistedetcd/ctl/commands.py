@@ -1,4 +1,4 @@
-"""What commands there are, and how the one that was typed is found."""
+"""The command registry, and lookup of the command that a command line names."""
 
 from __future__ import annotations
 
@@ -16,15 +16,16 @@ if TYPE_CHECKING:
 
 class Command(NamedTuple):
     """
-    A command, or a group of them.
+    A command, or a group of subcommands.
 
     Attributes:
-        name: Such as ``lease grant``.
-        words: What follows the name in the line that shows its usage.
-        about: A line.
-        run: Does it; a group has none.
-        flags: Beside the global ones.  Those of a group are for all of its commands.
-        description: More, for people who ask for help.
+        name: The full name, such as ``lease grant``.
+        words: The positional arguments, as shown in the usage line.
+        about: A one-line summary.
+        run: The handler; ``None`` for a group.
+        flags: Flags in addition to the global ones.  Subcommands inherit their group's flags.
+        description: Further explanation, shown by ``--help``.
+        example: A sample command line without the program name, shown by ``--help``; empty for a group.
     """
 
     name: str
@@ -33,6 +34,7 @@ class Command(NamedTuple):
     run: Callable[[Invocation], Coroutine[Any, Any, None] | None] | None = None
     flags: tuple[Flag, ...] = ()
     description: str = ""
+    example: str = ""
 
 
 MODULES: Mapping[str, str] = {
@@ -61,40 +63,40 @@ MODULES: Mapping[str, str] = {
     "downgrade": "maintenance",
     "help": "completion",
 }
-"""The first word of each command, and the module that has it: only what is called is imported.
+"""The module that defines each top-level command, so that only the invoked one is imported.
 
-The order is etcdctl's, in which it proposes commands for one that it does not know.
+The order determines the suggestions for a mistyped command, and matches etcdctl's.
 """
 
 
 def group(word: str) -> Mapping[str, Command]:
-    """The commands that begin with a word of `MODULES`, by name."""
+    """Return a top-level command from `MODULES` and its subcommands, keyed by full name."""
     module = import_module(f"twistedetcd.ctl.{MODULES[word]}")
     return {one.name: one for one in module.COMMANDS if one.name.partition(" ")[0] == word}
 
 
 def every_command() -> Iterator[Command]:
-    """All commands and groups, in alphabetical order."""
+    """Yield all commands and groups in alphabetical order."""
     for word in sorted(MODULES):
         found = group(word)
         for name in sorted(found):
             yield found[name]
 
 
-ROOT = Command("", "", "A simple command line client for etcd3.")
+ROOT = Command("", "", "Read and write keys and administer a cluster through the etcd v3 API")
 PROGRAM = "{program}"
-"""In texts, it stands for what the program is called."""
-HELP = Flag("help", SWITCH, "false", "help for {}", "h")
+"""Placeholder for the program name in help and error texts."""
+HELP = Flag("help", SWITCH, "false", "Show this command's full help", "h")
 
 
 class Found(NamedTuple):
     """
-    The command that was typed.
+    The result of looking up the command in a command line.
 
     Attributes:
-        command: The command, or a group, or `ROOT`.
-        inherited: The flags that it has from its group and from `ROOT`.
-        rest: All that was typed but its name.
+        command: The matching command or group, or `ROOT` if none was named.
+        inherited: The group's flags and the global flags.
+        rest: The command line without the command name.
     """
 
     command: Command
@@ -103,16 +105,16 @@ class Found(NamedTuple):
 
     @property
     def flags(self) -> tuple[Flag, ...]:
-        """All flags that may be typed with it."""
+        """All flags that the command accepts."""
         return (*self.command.flags, HELP, *self.inherited)
 
 
 def find(line: Sequence[str]) -> Found:
     """
-    Find the command of a command line.  Words may be shortened as far as they remain clear.
+    Find the command that a command line names, accepting unambiguous abbreviations.
 
     Raises:
-        CommandError: There is no such command.
+        CommandError: The command is unknown.
     """
     rest = list(line)
     at = _first_word(rest, (HELP, *GLOBAL_FLAGS))
@@ -134,7 +136,7 @@ def find(line: Sequence[str]) -> Found:
 
 
 def _first_word(line: Sequence[str], flags: Sequence[Flag]) -> int | None:
-    """Where the first word is that is no flag, and no value of one."""
+    """Return the index of the first argument that is neither a flag nor a flag's value."""
     switches = {f"--{flag.name}" for flag in flags if flag.kind.is_switch}
     switches |= {f"-{flag.short}" for flag in flags if flag.kind.is_switch}
     at = 0
@@ -144,14 +146,14 @@ def _first_word(line: Sequence[str], flags: Sequence[Flag]) -> int | None:
             return None
         if word and not word.startswith("-"):
             return at
-        # One that is not known is taken for one that needs a value.
+        # An unknown flag is assumed to take a value.
         needs_value = word.startswith("--") or len(word) == 2
         at += 2 if needs_value and "=" not in word and word not in switches else 1
     return None
 
 
 def complete(word: str, names: Collection[str]) -> str:
-    """The one name that begins so, or the word as it is."""
+    """Expand ``word`` to the only name that starts with it; otherwise return it unchanged."""
     longer = [name for name in names if name.startswith(word)]
     return longer[0] if len(longer) == 1 and word not in names else word
 
@@ -164,7 +166,7 @@ def _unknown(word: str) -> str:
 
 
 def _distance(one: str, other: str) -> int:
-    """How many letters must be changed, added or left out to make one word of another (Levenshtein)."""
+    """Return the Levenshtein edit distance between two words."""
     row = list(range(len(other) + 1))
     for number, letter in enumerate(one.lower(), 1):
         before, row[0] = row[0], number

@@ -1,4 +1,4 @@
-"""``version``, ``help`` and ``completion``: what needs no cluster."""
+"""The commands that need no cluster: ``version``, ``help`` and ``completion``."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def _completion(ctl: Invocation) -> None:
         raise MisuseError(f"accepts 1 arg(s), received {len(ctl.words)}")
     [shell] = ctl.words
     if shell == "powershell":
-        raise CommandError("there is no completion for PowerShell here; that of etcdctl can be used instead")
+        raise CommandError("PowerShell completion is not supported; use the script that etcdctl generates")
     if shell not in _SHELLS:
         raise MisuseError(f"invalid argument {quoted(shell)} for {quoted(f'{ctl.program} completion')}")
     from twistedetcd.ctl.shells import script
@@ -41,51 +41,23 @@ def _completion(ctl: Invocation) -> None:
 
 
 COMMANDS = (
-    Command("version", "", "Prints the version of etcdctl", _version),
-    Command("help", "[command]", "Help about any command", _help),
+    Command(
+        "version", "", "Show which etcd release and API this client matches", _version, example="version"
+    ),
+    Command(
+        "help", "[command]", "Show a command's usage, flags and example", _help, example="help lease grant"
+    ),
     Command(
         "completion",
-        "[bash|zsh|fish|powershell]",
-        "Generate completion script",
+        "<bash|fish|zsh>",
+        "Print a shell script that enables tab completion",
         _completion,
         description="""\
-To load completions:
+Add the line for your shell to its startup file (for zsh, after compinit):
 
-Bash:
-
-  $ source <({program} completion bash)
-
-  # To load completions for each session, execute once:
-  # Linux:
-  $ {program} completion bash > /etc/bash_completion.d/{program}
-  # macOS:
-  $ {program} completion bash > /usr/local/etc/bash_completion.d/{program}
-
-Zsh:
-
-  # If shell completion is not already enabled in your environment,
-  # you will need to enable it.  You can execute the following once:
-
-  $ echo "autoload -U compinit; compinit" >> ~/.zshrc
-
-  # To load completions for each session, execute once:
-  $ {program} completion zsh > "${fpath[1]}/_{program}"
-
-  # You will need to start a new shell for this setup to take effect.
-
-fish:
-
-  $ {program} completion fish | source
-
-  # To load completions for each session, execute once:
-  $ {program} completion fish > ~/.config/fish/completions/{program}.fish
-
-PowerShell:
-
-  PS> {program} completion powershell | Out-String | Invoke-Expression
-
-  # To load completions for every new session, run:
-  PS> {program} completion powershell > {program}.ps1
-  # and source this file from your PowerShell profile.""",
+  ~/.bashrc                    eval "$({program} completion bash)"
+  ~/.zshrc                     eval "$({program} completion zsh)"
+  ~/.config/fish/config.fish   {program} completion fish | source""",
+        example="completion bash",
     ),
 )

@@ -1,4 +1,4 @@
-"""The way to a cluster over the network."""
+"""Construction of a network channel from the global flags."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ def connect(
     reactor: Any, settings: Mapping[str, Any], endpoints: Sequence[str], requires_leader: bool = False
 ) -> IChannel:
     """
-    Return a channel.
+    Return a channel to the given endpoints.
 
     Args:
-        reactor: The reactor.
+        reactor: The reactor to connect with.
         settings: The values of the global flags.
-        endpoints: Where the members are.
-        requires_leader: Have calls that last end when their member knows no leader.
+        endpoints: Client addresses of the members.
+        requires_leader: Fail streaming calls when their member has no leader.
 
     Raises:
-        CommandError: There are no endpoints, or the files for TLS cannot be used.
+        CommandError: The endpoints are missing or invalid, or the TLS files are unusable.
     """
     if not endpoints:
         raise CommandError("etcdclient: no available endpoints", BAD_CONNECTION)

@@ -1,4 +1,4 @@
-"""Finds a cluster by the SRV records of a domain."""
+"""Endpoint discovery through DNS SRV records."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from twistedetcd.startup.discovery import discover_members, system_resolver
 
 async def discover(settings: Mapping[str, Any], reactor: Any, errors: Output) -> Sequence[str]:
     """
-    Return the endpoints that ``--discovery-srv`` leads to, without the insecure ones if these are not wanted.
+    Resolve ``--discovery-srv`` to endpoints, skipping plaintext ones if ``--insecure-discovery`` is false.
 
     Raises:
-        CommandError: There are no such records.
+        CommandError: The lookup found no SRV records.
     """
     try:
         resolver = system_resolver(reactor)

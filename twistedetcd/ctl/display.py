@@ -1,4 +1,4 @@
-"""Writes the answers of a cluster as ``etcdctl`` does, in the format that ``--write-out`` names."""
+"""Printing of responses in the ``etcdctl`` output format selected by ``--write-out``."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ _CONTROLS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\udc80-\udcff]")
 
 
 def text(data: bytes) -> str:
-    """Bytes as text, from which `Output` gets the same bytes back."""
+    """Decode bytes losslessly, so that `Output` writes the original bytes."""
     return data.decode("utf-8", "surrogateescape")
 
 
 class Output:
     """
-    Where text goes: into a file or pipe as it is.
+    A text output stream that writes to files and pipes verbatim.
 
-    On a terminal, control characters other than ends of lines and tabs are escaped, since keys and values
-    could otherwise move the cursor, or set the window's title.
+    On a terminal, control characters other than newline and tab are escaped, because keys and values could
+    otherwise move the cursor or set the window title.
     """
 
     def __init__(self, stream: BinaryIO) -> None:
@@ -34,21 +34,21 @@ class Output:
         self._stream = stream
 
     def write(self, text: str) -> None:
-        """Write text; whoever reads has it when this returns."""
+        """Write text and flush the stream."""
         if self.is_terminal:
             text = _CONTROLS.sub(lambda found: quoted(found[0])[1:-1], text)
         self._stream.write(text.encode("utf-8", "surrogateescape"))
         self._stream.flush()
 
     def lines(self, lines: Iterable[str]) -> None:
-        """Write lines, a part of them at a time."""
+        """Write newline-terminated lines in batches."""
         rest = iter(lines)
         while part := list(islice(rest, _LINES_AT_ONCE)):
             self.write("\n".join([*part, ""]))
 
 
 class Rows(NamedTuple):
-    """An answer that can be had as a table, too."""
+    """Column headers and rows for a response that supports the ``table`` format."""
 
     heads: Sequence[str]
     rows: Sequence[Sequence[str]]
@@ -56,12 +56,12 @@ class Rows(NamedTuple):
 
 class Display:
     """
-    Writes answers.
+    A response printer for one output format.
 
     Args:
         form: One of `FORMATS`.
-        is_hex: Whether keys, values and ids are written in hexadecimal.
-        output: Where to.
+        is_hex: Whether to print keys, values and IDs in hexadecimal.
+        output: The stream to print to.
     """
 
     def __init__(self, form: str, is_hex: bool, output: Output) -> None:
@@ -71,14 +71,14 @@ class Display:
 
     def show(self, answer: Any, simple: str | Iterable[str] | Rows) -> None:
         """
-        Write an answer.
+        Print a response.
 
         Args:
-            answer: The message that the cluster has sent.
-            simple: What it is in the format ``simple``: a line, several, or rows.
+            answer: The response message.
+            simple: The response in the ``simple`` format: one line, several lines, or rows.
 
         Raises:
-            CommandError: It cannot be had in this format.
+            CommandError: The selected format does not support this response.
         """
         if self.form == "simple" or (self.form == "table" and isinstance(simple, Rows)):
             self._show_simple(simple)
@@ -104,16 +104,16 @@ class Display:
         self, answers: Sequence[Any], fields: Iterable[str], rows: Rows, simple: Iterable[str] | None = None
     ) -> None:
         """
-        Write what several endpoints have answered.
+        Print the responses of several endpoints.
 
         Args:
-            answers: Their answers, named as in JSON.
-            fields: The same in the format ``fields``.
-            rows: The same as a table.
-            simple: The same in the format ``simple``, if it is not the rows.
+            answers: The responses, structured for the ``json`` format.
+            fields: Lines for the ``fields`` format.
+            rows: Rows for the ``table`` format.
+            simple: Lines for the ``simple`` format; defaults to the rows.
 
         Raises:
-            CommandError: It cannot be had in this format.
+            CommandError: The selected format is ``protobuf``.
         """
         if self.form == "json":
             from twistedetcd.ctl.gojson import to_json
@@ -134,11 +134,11 @@ class Display:
         self.output.lines(simple)
 
     def unsupported(self) -> CommandError:
-        """The refusal of a format."""
+        """Return the error for a command that does not support the selected format."""
         return CommandError(f"{self.form} not supported as output format", BAD_FEATURE)
 
     def records(self, records: Iterable[Any], value_only: bool = False) -> Iterator[str]:
-        """Keys and values, each in a line of its own."""
+        """Yield each record's key and value as separate lines."""
         shown = _hex if self.is_hex else text
         for record in records:
             if not value_only:

@@ -1,4 +1,4 @@
-"""``endpoint``: health, status and hashkv; and ``defrag``: what each endpoint is asked by itself."""
+"""The commands that contact each endpoint separately: ``endpoint`` and ``defrag``."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ _STATUS_HEADS = (
 
 
 async def _endpoints(ctl: Invocation) -> Sequence[str]:
-    """The endpoints that were typed, or with ``--cluster`` those of all members."""
+    """Return ``--endpoints``, or the client URLs of all members if ``--cluster`` is set."""
     if not ctl.flags["cluster"]:
         typed: Sequence[str] = ctl.settings["endpoints"]
         return typed
@@ -56,8 +56,8 @@ async def _endpoints(ctl: Invocation) -> Sequence[str]:
     return [url for member in answer.members for url in member.clientURLs]
 
 
-async def _ask(ctl: Invocation, endpoint: str, method: str, request: Any) -> Any:
-    """Make a call to one endpoint."""
+async def _call_one(ctl: Invocation, endpoint: str, method: str, request: Any) -> Any:
+    """Make a unary call to one specific endpoint."""
     channel = ctl.outside.connect(ctl.settings, [endpoint])
     return await channel.call(f"{SERVICES}{method}", request, ctl.settings["command-timeout"])
 
@@ -66,8 +66,8 @@ async def _health(ctl: Invocation) -> None:
     from twisted.internet.defer import Deferred, gatherResults
 
     endpoints = await _endpoints(ctl)
-    looks = [Deferred.fromCoroutine(_health_of(ctl, endpoint)) for endpoint in endpoints]
-    found = await gatherResults(looks, consumeErrors=True)
+    probes = [Deferred.fromCoroutine(_health_of(ctl, endpoint)) for endpoint in endpoints]
+    found = await gatherResults(probes, consumeErrors=True)
     bad = [one for one in found if "error" in one]
     if ctl.display.form == "simple":
         reason = "is unhealthy: failed to commit proposal:"
@@ -87,20 +87,20 @@ async def _health(ctl: Invocation) -> None:
 
 
 async def _health_of(ctl: Invocation, endpoint: str) -> dict[str, Any]:
-    """Whether a read goes through consensus there, and no alarm is on."""
+    """Return an endpoint's health: healthy if a linearizable read succeeds and no alarm is active."""
     clock = ctl.outside.reactor
     began = clock.seconds()
     error = ""
     try:
-        await _ask(ctl, endpoint, "KV/Range", RangeRequest(key=b"health"))
+        await _call_one(ctl, endpoint, "KV/Range", RangeRequest(key=b"health"))
     except PermissionDeniedError:
-        pass  # this, too, is known only by consensus
+        pass  # the denial also went through consensus
     except EtcdError as refusal:
         error = ctl.explained(refusal)
     took = duration_text(clock.seconds() - began)
     if not error:
         try:
-            alarms = (await _ask(ctl, endpoint, "Maintenance/Alarm", AlarmRequest())).alarms
+            alarms = (await _call_one(ctl, endpoint, "Maintenance/Alarm", AlarmRequest())).alarms
         except EtcdError:
             error = "Unable to fetch the alarm list"
         else:
@@ -119,23 +119,25 @@ def _health_fields(found: Sequence[Mapping[str, Any]]) -> Iterator[str]:
         yield ""
 
 
-async def _each(ctl: Invocation, method: str, request: Any, what: str) -> tuple[list[tuple[str, Any]], str]:
+async def _call_each(
+    ctl: Invocation, method: str, request: Any, what: str
+) -> tuple[list[tuple[str, Any]], str]:
     """
-    Ask all endpoints.
+    Send a request to each endpoint in turn, printing any failures.
 
     Args:
-        ctl: The invocation.
-        method: As for `Invocation.call`.
-        request: The request.
-        what: What it asks for, if an endpoint does not say.
+        ctl: The command's context.
+        method: The RPC, such as ``Maintenance/Status``.
+        request: The request message.
+        what: The name of the requested information, for error messages.
 
     Returns:
-        The endpoints that have answered, each with its answer; and why the last other one has not.
+        The successful ``(endpoint, response)`` pairs, and the last error message (empty if none).
     """
     answers, failure = [], ""
     for endpoint in await _endpoints(ctl):
         try:
-            answers.append((endpoint, await _ask(ctl, endpoint, method, request)))
+            answers.append((endpoint, await _call_one(ctl, endpoint, method, request)))
         except EtcdError as error:
             failure = ctl.explained(error)
             ctl.errors.lines([f"Failed to get the {what} of endpoint {endpoint} ({failure})"])
@@ -143,7 +145,7 @@ async def _each(ctl: Invocation, method: str, request: Any, what: str) -> tuple[
 
 
 async def _status(ctl: Invocation) -> None:
-    found, failure = await _each(ctl, "Maintenance/Status", StatusRequest(), "status")
+    found, failure = await _call_each(ctl, "Maintenance/Status", StatusRequest(), "status")
     ctl.display.show_each(
         [{"Endpoint": endpoint, "Status": status} for endpoint, status in found],
         _status_fields(found, ctl.display.is_hex),
@@ -195,7 +197,7 @@ def _status_fields(found: Sequence[tuple[str, Any]], is_hex: bool) -> Iterator[s
 
 async def _hash(ctl: Invocation) -> None:
     request = HashKVRequest(revision=ctl.flags["rev"])
-    found, failure = await _each(ctl, "Maintenance/HashKV", request, "hash")
+    found, failure = await _call_each(ctl, "Maintenance/HashKV", request, "hash")
     ctl.display.show_each(
         [{"Endpoint": endpoint, "HashKV": answer} for endpoint, answer in found],
         _hash_fields(found, ctl.display.is_hex),
@@ -223,7 +225,7 @@ async def _defragment(ctl: Invocation) -> None:
     for endpoint in await _endpoints(ctl):
         began = clock.seconds()
         try:
-            await _ask(ctl, endpoint, "Maintenance/Defragment", DefragmentRequest())
+            await _call_one(ctl, endpoint, "Maintenance/Defragment", DefragmentRequest())
         except EtcdError as error:
             took, reason = duration_text(clock.seconds() - began), ctl.explained(error)
             ctl.errors.lines([f"Failed to defragment etcd member[{endpoint}]. took {took}. ({reason})"])
@@ -235,34 +237,38 @@ async def _defragment(ctl: Invocation) -> None:
         raise CommandError("")
 
 
-_CLUSTER = Flag("cluster", SWITCH, "false", "use all endpoints from the cluster member list")
+_CLUSTER = Flag("cluster", SWITCH, "false", "Contact every member, not only those in --endpoints")
 COMMANDS = (
-    Command("endpoint", "<subcommand>", "Endpoint related commands", flags=(_CLUSTER,)),
+    Command("endpoint", "<subcommand>", "Inspect individual members", flags=(_CLUSTER,)),
     Command(
         "endpoint health",
         "",
-        "Checks the healthiness of endpoints specified in `--endpoints` flag",
+        "Test that each endpoint serves linearizable reads and reports no alarm",
         _health,
+        example="endpoint health --cluster",
     ),
     Command(
         "endpoint status",
         "",
-        "Prints out the status of endpoints specified in `--endpoints` flag",
+        "Show each endpoint's version, database size and Raft state",
         _status,
-        description="A line for each, with the columns that --write-out=table names.",
+        description="Prints one line per endpoint. Use --write-out=table to see the column names.",
+        example="endpoint status --cluster --write-out=table",
     ),
     Command(
         "endpoint hashkv",
         "",
-        "Prints the KV history hash for each endpoint in --endpoints",
+        "Hash each endpoint's key history, to detect members that have diverged",
         _hash,
-        (Flag("rev", INT, "0", "maximum revision to hash (default: latest revision)"),),
+        (Flag("rev", INT, "0", "Hash the history up to this revision; 0 means the current one"),),
+        example="endpoint hashkv --cluster --rev=1200",
     ),
     Command(
         "defrag",
         "",
-        "Defragments the storage of the etcd members with given endpoints",
+        "Rewrite each endpoint's database to release unused disk space",
         _defragment,
         (_CLUSTER,),
+        example="defrag --cluster --command-timeout=60s",
     ),
 )

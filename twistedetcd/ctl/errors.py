@@ -1,4 +1,4 @@
-"""How a command fails: the exit statuses of ``etcdctl``, and an error that has one."""
+"""The exit statuses of ``etcdctl``, and the exception that carries one."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ ERROR = 1
 BAD_CONNECTION = 2
 INVALID_INPUT = 3
 BAD_FEATURE = 4
-"""A flag has a value that does not go with it, or with another one."""
+"""Exit status for a flag value that is unsupported or conflicts with another flag."""
 INTERRUPTED = 5
 BAD_ARGUMENTS = 128
 
 
 class CommandError(Exception):
     """
-    A command has failed.
+    A command failure that ends the program.
 
     Args:
-        message: What is printed after ``Error:``; nothing if it is empty.
+        message: The text printed after ``Error:``.  If empty, nothing is printed.
         status: The exit status of the program.
     """
 
@@ -26,5 +26,5 @@ class CommandError(Exception):
 
 
 def bad_arguments(message: str) -> CommandError:
-    """The refusal of arguments."""
+    """Return a `CommandError` with the exit status for invalid arguments."""
     return CommandError(message, BAD_ARGUMENTS)

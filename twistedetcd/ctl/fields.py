@@ -1,4 +1,4 @@
-"""Answers as ``"Name" : value`` lines, the format ``fields``."""
+"""The ``fields`` output format: responses as ``"Name" : value`` lines."""
 
 from __future__ import annotations
 
@@ -14,26 +14,26 @@ from twistedetcd.raft.describe import quoted as quoted_bytes
 
 def to_fields(answer: Any, is_hex: bool) -> Iterable[str] | None:
     """
-    Write an answer as lines.
+    Format a response in the ``fields`` format.
 
     Args:
-        answer: The message.
-        is_hex: Whether ids are hexadecimal.
+        answer: The response message.
+        is_hex: Whether to print IDs in hexadecimal.
 
     Returns:
-        The lines; ``None`` if ``etcdctl`` does not have such an answer in this format.
+        The lines, or ``None`` if ``etcdctl`` does not support the format for this response type.
     """
     lines = _LINES.get(type(answer))
     return None if lines is None else lines(answer, is_hex)
 
 
 def boolean(value: bool) -> str:
-    """True or false as Go writes it."""
+    """Format a boolean in lower case, as Go does."""
     return "true" if value else "false"
 
 
 def header(found: Any, is_hex: bool) -> Iterator[str]:
-    """Who has answered, and when."""
+    """Yield the lines for a response header: cluster ID, member ID, revision and Raft term."""
     yield f'"ClusterID" : {_id(found.cluster_id, is_hex)}'
     yield f'"MemberID" : {_id(found.member_id, is_hex)}'
     if found.revision > 0:

@@ -1,4 +1,4 @@
-"""The flags that every command has, and the variables ``ETCDCTL_*`` that stand for them."""
+"""The global flags and their ``ETCDCTL_*`` environment variables."""
 
 from __future__ import annotations
 
@@ -12,63 +12,36 @@ from twistedetcd.commands.numbers import duration_text
 from twistedetcd.ctl.errors import CommandError
 
 GLOBAL_FLAGS = (
-    Flag("cacert", TEXT, "", "verify certificates of TLS-enabled secure servers using this CA bundle"),
-    Flag("cert", TEXT, "", "identify secure client using this TLS certificate file"),
-    Flag("command-timeout", DURATION, "5s", "timeout for short running command (excluding dial timeout)"),
-    Flag("debug", SWITCH, "false", "enable client-side debug logging"),
-    Flag("dial-timeout", DURATION, "2s", "dial timeout for client connections"),
-    Flag("discovery-srv", TEXT, "", "domain name to query for SRV records describing cluster endpoints", "d"),
-    Flag("discovery-srv-name", TEXT, "", "service name to query when using DNS discovery"),
-    Flag("endpoints", LIST, "127.0.0.1:2379", "gRPC endpoints"),
-    Flag("hex", SWITCH, "false", "print byte strings as hex encoded strings"),
-    Flag("insecure-discovery", SWITCH, "true", "accept insecure SRV records describing cluster endpoints"),
-    Flag(
-        "insecure-skip-tls-verify",
-        SWITCH,
-        "false",
-        "skip server certificate verification "
-        "(CAUTION: this option should be enabled only for testing purposes)",
-    ),
-    Flag("insecure-transport", SWITCH, "true", "disable transport security for client connections"),
-    Flag("keepalive-time", DURATION, "2s", "keepalive time for client connections"),
-    Flag("keepalive-timeout", DURATION, "6s", "keepalive timeout for client connections"),
-    Flag("key", TEXT, "", "identify secure client using this TLS key file"),
-    Flag(
-        "max-recv-bytes",
-        INT,
-        "0",
-        'client-side response receive limit in bytes (if 0, it defaults to "math.MaxInt32")',
-    ),
-    Flag(
-        "max-request-bytes",
-        INT,
-        "0",
-        "client-side request send limit in bytes (if 0, it defaults to 2.0 MiB (2 * 1024 * 1024).)",
-    ),
-    Flag(
-        "password",
-        TEXT,
-        "",
-        "password for authentication (if this option is used, --user option shouldn't include password)",
-    ),
-    Flag("user", TEXT, "", "username[:password] for authentication (prompt if password is not supplied)"),
-    Flag("write-out", TEXT, "simple", "set the output format (fields, json, protobuf, simple, table)", "w"),
-    Flag(
-        "auth-jwt-token",
-        TEXT,
-        "",
-        "JSON Web Token that says who calls, instead of --user and --password",
-        is_later=True,
-    ),
+    Flag("cacert", TEXT, "", "PEM file of the CAs trusted to sign server certificates"),
+    Flag("cert", TEXT, "", "PEM file of the client certificate for mutual TLS"),
+    Flag("command-timeout", DURATION, "5s", "Time to wait for the response to each request"),
+    Flag("debug", SWITCH, "false", "Print the effective settings and the client's log to stderr"),
+    Flag("dial-timeout", DURATION, "2s", "Time to wait for a connection to an endpoint"),
+    Flag("discovery-srv", TEXT, "", "Find the endpoints in this domain's DNS SRV records", "d"),
+    Flag("discovery-srv-name", TEXT, "", "Suffix of the SRV service name, as in _etcd-client-SUFFIX"),
+    Flag("endpoints", LIST, "127.0.0.1:2379", "Members to connect to: comma-separated HOST:PORT or URLs"),
+    Flag("hex", SWITCH, "false", "Show keys, values and IDs in hexadecimal"),
+    Flag("insecure-discovery", SWITCH, "true", "Also use plaintext endpoints found by --discovery-srv"),
+    Flag("insecure-skip-tls-verify", SWITCH, "false", "Trust any server certificate, even a forged one"),
+    Flag("insecure-transport", SWITCH, "true", "Use plaintext unless a TLS flag or https URL is given"),
+    Flag("keepalive-time", DURATION, "2s", "Idle time after which the client pings the server"),
+    Flag("keepalive-timeout", DURATION, "6s", "Time to wait for a ping reply before closing the connection"),
+    Flag("key", TEXT, "", "PEM file of the private key for --cert"),
+    Flag("max-recv-bytes", INT, "0", "Largest response to accept, in bytes; 0 means 2 GiB"),
+    Flag("max-request-bytes", INT, "0", "Largest request to send, in bytes; 0 means 2 MiB"),
+    Flag("password", TEXT, "", "Password for --user, whose whole value is then the user name"),
+    Flag("user", TEXT, "", "Authenticate as NAME or NAME:PASSWORD; prompts for a missing password"),
+    Flag("write-out", TEXT, "simple", "Print results as simple, table, json, fields or protobuf", "w"),
+    Flag("auth-jwt-token", TEXT, "", "Authenticate with this JWT instead of a password", is_later=True),
 )
 _PREFIX = "ETCDCTL_"
 _SECRET = ("auth-jwt-token", "password")
 _OTHERS = frozenset({"ETCDCTL_API=3", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"})
-"""Variables with another meaning, or without one: there is no other version of the API any more."""
+"""Environment variables that set no flag but need no warning.  Version 3 is the only API version."""
 
 
 def variable_of(flag: Flag) -> str:
-    """The variable that stands for a flag."""
+    """Return the name of the environment variable that sets a flag."""
     return _PREFIX + flag.name.upper().replace("-", "_")
 
 
@@ -76,18 +49,18 @@ def read_variables(
     environ: Mapping[str, str], given: Mapping[str, Any], warn: Callable[[str], None]
 ) -> dict[str, Any]:
     """
-    Read what the environment sets.
+    Read global flag values from ``ETCDCTL_*`` environment variables.
 
     Args:
-        environ: The environment.
-        given: The flags of the command line.
-        warn: Called with a line of the log.
+        environ: The process environment.
+        given: The flags set on the command line.
+        warn: Called with each log line.
 
     Returns:
-        The values of flags, by name.  What a flag cannot be set to is left out, as ``etcdctl`` does it.
+        Values by flag name.  Invalid values are skipped, as in ``etcdctl``.
 
     Raises:
-        CommandError: A flag is given both ways.
+        CommandError: A flag is set both on the command line and in the environment.
     """
     found = {}
     flags = {variable_of(flag): flag for flag in GLOBAL_FLAGS}
@@ -113,7 +86,7 @@ def read_variables(
 
 
 def described(settings: Mapping[str, Any]) -> Iterator[str]:
-    """What ``--debug`` says of the settings; what is secret is left out."""
+    """Yield the settings as ``NAME=value`` lines for ``--debug``, omitting secrets."""
     for flag in GLOBAL_FLAGS:
         value = settings[flag.name]
         if flag.name not in _SECRET:
@@ -125,7 +98,7 @@ def described(settings: Mapping[str, Any]) -> Iterator[str]:
 
 
 def log_line(level: str, message: str, value: str, name: str = "environment-variable") -> str:
-    """A line of the log as etcd's programs write it, with a field that has a name of its own."""
+    """Return an etcd-style JSON log line with one extra field, ``name``, set to ``value``."""
     now = datetime.now(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
     line = {"level": level, "ts": now, "msg": message, name: value}
     return json.dumps(line, ensure_ascii=False, separators=(",", ":"))

@@ -1,8 +1,8 @@
 """
-Messages as the JSON, and the bytes, that Go makes of the structures of etcd's client.
+The ``json`` and ``protobuf`` output formats, matching how etcd's Go client serializes its structs.
 
-That is not protobuf's JSON: names are those of the ``.proto`` files, numbers are numbers, and what is zero is
-left out.  A few structures of the client are not messages; they have a function here.
+This is not the protobuf JSON mapping: fields keep their ``.proto`` names, integers are unquoted, and zero
+values are omitted.  The Go client has its own structs for lease and watch responses, reproduced here.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ _HTML = str.maketrans(
 
 def to_json(answer: Any, is_hex: bool = False) -> str:
     """
-    Write an answer as JSON.
+    Serialize a response as JSON.
 
     Args:
-        answer: A message, or dictionaries and lists with messages in them.
-        is_hex: Whether ids are hexadecimal text, which only the list of members heeds.
+        answer: A message, or dictionaries and lists containing messages.
+        is_hex: Whether IDs are hexadecimal strings.  Affects only the member list.
     """
     if is_hex and isinstance(answer, MemberListResponse):
         return _dumped(_members_in_hex(answer))
@@ -42,7 +42,7 @@ def to_json(answer: Any, is_hex: bool = False) -> str:
 
 
 def to_bytes(answer: Message) -> bytes:
-    """The bytes of an answer; for leases only those of its header, since ``etcdctl`` writes no more."""
+    """Serialize a response as protobuf.  Like ``etcdctl``, keep only the header of a lease response."""
     if isinstance(answer, _LEASES):
         answer = answer.header
     elif isinstance(answer, WatchResponse):
@@ -75,7 +75,7 @@ def _plain(value: Any) -> Any:
 
 
 def _fields(message: Message) -> dict[str, Any]:
-    """What is set, in the order of its declaration."""
+    """Return a message's populated fields in declaration order."""
     found: dict[str, Any] = {}
     for field, value in sorted(message.ListFields(), key=lambda item: item[0].index):
         choice = field.containing_oneof

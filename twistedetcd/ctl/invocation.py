@@ -1,4 +1,4 @@
-"""What a command works with: what was typed, the cluster, and where answers go."""
+"""The context passed to a command: its arguments, cluster connection and output streams."""
 
 from __future__ import annotations
 
@@ -18,74 +18,74 @@ from twistedetcd.interfaces import IChannel
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
-TOO_LATE = "context deadline exceeded"
+TIMEOUT_MESSAGE = "context deadline exceeded"
 SERVICES = "/etcdserverpb."
 REQUEST_BYTES_MAX = 2 * 1024 * 1024
-"""Unless ``--max-request-bytes`` says something else."""
+"""The default request size limit, overridden by ``--max-request-bytes``."""
 
 
 class Outside(Protocol):
-    """What a command runs in: `twistedetcd.ctl.process.Process`, or what a test has in its place."""
+    """A command's access to the operating system: `twistedetcd.ctl.process.Process`, or a test double."""
 
     @property
     def reactor(self) -> Any:
-        """The reactor."""
+        """The reactor that runs the command."""
 
     def connect(
         self, settings: Mapping[str, Any], endpoints: Sequence[str], requires_leader: bool = False
     ) -> IChannel:
         """
-        Return a channel.
+        Return a channel to the given endpoints.
 
         Args:
-            settings: `Invocation.settings`.
-            endpoints: Where to.
-            requires_leader: Have calls that last end when their member knows no leader.
+            settings: The values of the global flags.
+            endpoints: Client addresses of the members.
+            requires_leader: Fail streaming calls when their member has no leader.
 
         Raises:
-            CommandError: There is no such way.
+            CommandError: The endpoints or TLS settings are invalid.
         """
 
     def wait(self, doing: Coroutine[Any, Any, None]) -> None:
-        """Return when something is done; raises what that raises."""
+        """Run a coroutine to completion, propagating its exception."""
 
     def interrupted(self) -> Deferred[None]:
-        """Fires when the program is to end, by SIGINT or SIGTERM, which do nothing else from now on."""
+        """Return a Deferred that fires on SIGINT or SIGTERM; these no longer terminate the process."""
 
     def run(self, command: Sequence[str], environ: Mapping[str, str]) -> Deferred[int]:
         """
-        Run another program.
+        Run a subprocess.
 
         Args:
-            command: Its name, and its arguments.
-            environ: Its environment.
+            command: The program and its arguments.
+            environ: The subprocess's environment.
 
         Returns:
-            Fires with its exit status.
+            A Deferred that fires with the exit status.
 
         Raises:
-            CommandError: It cannot be run.
+            CommandError: The program cannot be started.
         """
 
     def line(self) -> Deferred[str]:
-        """Fires with the next line of the standard input, empty at its end."""
+        """Return a Deferred that fires with the next line of stdin, or an empty string at EOF."""
 
 
 @dataclass
 class Invocation:
     """
-    One call of the program.
+    The context for one run of a command.
 
     Attributes:
-        line: What was typed beside the name of the command.
-        words: The same without flags.
-        flags: The value of each flag of the command and its group; those of all commands are in `settings`.
-        given: The flags that were typed, with their values.
-        program: What the program is called.
-        environ: The environment.
-        outside: Leads to the cluster.
-        output: For results.
-        errors: For all else.
+        line: The command line without the command name.
+        words: The positional arguments.
+        flags: Values of the command's and its group's flags.  Read global flags from `settings`.
+        given: Values of the flags set on the command line.
+        program: The name that the program was invoked by.
+        environ: The process environment.
+        outside: Access to the reactor, network, signals and subprocesses.
+        output: The stream for results.
+        errors: The stream for errors and log lines.
     """
 
     line: Sequence[str]
@@ -101,16 +101,16 @@ class Invocation:
 
     @cached_property
     def typed(self) -> Mapping[str, Any]:
-        """The global flags that were set, by the command line or by variables."""
+        """The flags set explicitly, on the command line or by environment variables."""
         return {**read_variables(self.environ, self.given, self.log), **self.given}
 
     @cached_property
     def settings(self) -> Mapping[str, Any]:
         """
-        The value of each global flag.
+        The effective value of each global flag.
 
         Raises:
-            CommandError: One has a value that does not do.
+            CommandError: A flag has an invalid value.
         """
         typed = self.typed
         for name in ("cert", "key", "cacert"):
@@ -129,17 +129,17 @@ class Invocation:
 
     @cached_property
     def display(self) -> Display:
-        """Writes answers."""
+        """The response printer for the selected output format."""
         return Display(self.settings["write-out"], self.settings["hex"], self.output)
 
     def log(self, line: str) -> None:
-        """Write a line of the log."""
+        """Write a log line to the error stream."""
         self.errors.lines([line])
 
-    # The cluster.
+    # Cluster access.
 
     async def endpoints(self) -> Sequence[str]:
-        """Where the cluster is: what ``--discovery-srv`` leads to, or else ``--endpoints``."""
+        """Return the endpoints found by ``--discovery-srv``, falling back to ``--endpoints``."""
         if self.settings["discovery-srv"]:
             from twistedetcd.ctl.discovery import discover
 
@@ -149,23 +149,23 @@ class Invocation:
         return [endpoint.strip() for endpoint in self.settings["endpoints"]]
 
     async def channel(self) -> IChannel:
-        """The way to the cluster."""
+        """Return the channel to the cluster, creating it on first use."""
         if self._channel is None:
             self._channel = self.outside.connect(self.settings, await self.endpoints())
         return self._channel
 
     async def call(self, method: str, request: Any, status: int = ERROR, says: str = "{}") -> Any:
         """
-        Make a call to the cluster.
+        Make a unary call and return the response.
 
         Args:
-            method: Such as ``KV/Range``.
-            request: The request.
-            status: How the program ends if it fails.
-            says: What it says then, with the reason in place of ``{}``.
+            method: The RPC, such as ``KV/Range``.
+            request: The request message.
+            status: The exit status on failure.
+            says: The error message template; ``{}`` is replaced by the reason.
 
         Raises:
-            CommandError: It has failed.
+            CommandError: The call failed, or the request is too large.
         """
         channel = await self.channel()
         size, most = request.ByteSize(), self.settings["max-request-bytes"] or REQUEST_BYTES_MAX
@@ -191,46 +191,46 @@ class Invocation:
         status: int = ERROR,
     ) -> None:
         """
-        Make a call that has many answers; returns after the last one.
+        Make a server-streaming call and wait for it to end.
 
         Args:
-            method: As for `call`.
-            request: The request.
-            received: Called with each answer.
-            seconds: The longest time that it may take, if there is one.
-            status: As for `call`.
+            method: The RPC, such as ``Maintenance/Snapshot``.
+            request: The request message.
+            received: Called with each response.
+            seconds: The timeout for the whole call, or ``None`` for no limit.
+            status: The exit status on failure.
 
         Raises:
-            CommandError: It has failed.
+            CommandError: The call failed or timed out.
         """
         call = (await self.channel()).open(f"{SERVICES}{method}", received)
         call.send(request)
         if seconds is not None:
-            call.ended.addTimeout(seconds, self.outside.reactor, _too_late)
+            call.ended.addTimeout(seconds, self.outside.reactor, _raise_timeout)
         try:
             await call.ended
         except EtcdError as error:
             raise self.failed(error, status) from error
 
     async def pause(self, seconds: float) -> None:
-        """Return after some time."""
+        """Sleep without blocking the reactor."""
         from twisted.internet.task import deferLater
 
         await deferLater(self.outside.reactor, seconds)
 
     def failed(self, error: EtcdError, status: int = ERROR, says: str = "{}") -> CommandError:
-        """What a command fails with when a call has; arguments are those of `call`."""
+        """Convert an RPC error to a `CommandError` with exit ``status`` and message template ``says``."""
         if isinstance(error, AuthFailedError | NoPasswordUserError):
             status = BAD_CONNECTION
         return CommandError(says.format(self.explained(error)), status)
 
     def explained(self, error: EtcdError) -> str:
-        """Why a call has failed, in the words of ``etcdctl``; if these say little, the log has the rest."""
+        """Return ``etcdctl``'s message for an RPC error; log the cause if that is a generic timeout."""
         if error.code is Code.DEADLINE_EXCEEDED or isinstance(error, UnsentError):
-            self.log(log_line("warn", "a call has failed", str(error), "error"))
-            return TOO_LATE
+            self.log(log_line("warn", "request to the cluster failed", str(error), "error"))
+            return TIMEOUT_MESSAGE
         return error.message
 
 
-def _too_late(result: object, seconds: float) -> None:
-    raise EtcdError.told(Code.DEADLINE_EXCEEDED, TOO_LATE)
+def _raise_timeout(result: object, seconds: float) -> None:
+    raise EtcdError.told(Code.DEADLINE_EXCEEDED, TIMEOUT_MESSAGE)

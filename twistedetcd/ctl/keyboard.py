@@ -1,4 +1,4 @@
-"""What people type while a command runs."""
+"""Password prompts."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from twistedetcd.ctl.errors import bad_arguments
 
 
 def ask_password(prompt: str, output: Output) -> str:
-    """Ask for a password; on a terminal it is not seen, and from a pipe or file it is the next line."""
+    """Prompt for a password: without echo on a terminal, otherwise by reading a line from stdin."""
     if sys.stdin.isatty():
         from getpass import getpass
 
@@ -21,7 +21,7 @@ def ask_password(prompt: str, output: Output) -> str:
 
 
 def user_and_password(user: str, password: str, prompt: str, output: Output) -> tuple[str, str]:
-    """Who calls, by two flags; the first may have the password, too, which is asked for if neither has it."""
+    """Return the credentials, taking a missing password from ``NAME:PASSWORD`` or else from a prompt."""
     if not user or password:
         return user, password
     name, colon, password = user.partition(":")
@@ -30,10 +30,10 @@ def user_and_password(user: str, password: str, prompt: str, output: Output) -> 
 
 def new_password(name: str, output: Output) -> str:
     """
-    Ask for a user's new password, twice.
+    Prompt for a user's new password and its confirmation.
 
     Raises:
-        CommandError: It is empty, or was not the same.
+        CommandError: The password is empty, or the two entries differ.
     """
     password = ask_password(f"Password of {name}: ", output)
     if not password:
@@ -44,5 +44,5 @@ def new_password(name: str, output: Output) -> str:
 
 
 def first_word() -> str:
-    """The first word of the next line."""
+    """Read a line from stdin and return its first word."""
     return next(iter(sys.stdin.readline().split()), "")

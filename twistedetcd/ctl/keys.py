@@ -1,4 +1,4 @@
-"""``get``, ``put``, ``del`` and ``compaction``."""
+"""The key-value commands: ``get``, ``put``, ``del`` and ``compaction``."""
 
 from __future__ import annotations
 
@@ -38,10 +38,10 @@ _EXCLUSIVE = "`--{}` and `--{}` cannot be set at the same time, choose one"
 
 def is_serializable(consistency: str) -> bool:
     """
-    Read the flag ``--consistency``.
+    Return whether a ``--consistency`` value selects a serializable read.
 
     Raises:
-        CommandError: It is neither ``l`` nor ``s``.
+        CommandError: The value is neither ``l`` nor ``s``.
     """
     if consistency not in ("l", "s"):
         raise CommandError(f"unknown consistency flag {quoted(consistency)}", BAD_FEATURE)
@@ -49,7 +49,7 @@ def is_serializable(consistency: str) -> bool:
 
 
 def _range(words: Sequence[str], flags: Mapping[str, Any]) -> dict[str, Any]:
-    """The range that one or two words and the flags ``--prefix`` and ``--from-key`` stand for."""
+    """Return the key range selected by the arguments, ``--prefix`` and ``--from-key``."""
     key = os.fsencode(words[0])
     if len(words) > 1:
         if flags["prefix"] or flags["from-key"]:
@@ -64,10 +64,10 @@ def _range(words: Sequence[str], flags: Mapping[str, Any]) -> dict[str, Any]:
 
 def get_request(words: Sequence[str], flags: Mapping[str, Any]) -> RangeRequest:
     """
-    Make a request of the words and flags of ``get``.
+    Build a range request from the arguments and flags of ``get``.
 
     Raises:
-        CommandError: They do not go together.
+        CommandError: The arguments or flags are invalid or conflict.
     """
     if not words:
         raise bad_arguments("get command needs one argument as key and an optional argument as range_end")
@@ -89,7 +89,7 @@ def get_request(words: Sequence[str], flags: Mapping[str, Any]) -> RangeRequest:
             raise CommandError(reason, BAD_FEATURE)
         revisions |= {f"min_{name}_revision": max(least, 0), f"max_{name}_revision": max(most, 0)}
     if _TARGETS[target] == RangeRequest.KEY and _ORDERS[order] == RangeRequest.ASCEND:
-        order = ""  # as it is without sorting, for which a member would read the whole range
+        order = ""  # already the default order; an explicit sort makes the member read the whole range
     return RangeRequest(
         **keys,
         **revisions,
@@ -125,10 +125,10 @@ async def _get(ctl: Invocation) -> None:
 
 def put_request(words: Sequence[str], flags: Mapping[str, Any]) -> PutRequest:
     """
-    Make a request of the words and flags of ``put``, and of the standard input if the value is missing.
+    Build a request from the arguments and flags of ``put``, reading a missing value from stdin.
 
     Raises:
-        CommandError: They do not go together, or there is no value.
+        CommandError: The arguments or flags are invalid, or no value was supplied.
     """
     if not words:
         raise bad_arguments(NO_VALUE)
@@ -162,7 +162,7 @@ async def _put(ctl: Invocation) -> None:
 
 
 def put_lines(answer: Any, display: Display) -> Iterator[str]:
-    """What the format ``simple`` says of a put."""
+    """Yield the ``simple`` output for a put response."""
     yield "OK"
     if answer.HasField("prev_kv"):
         yield from display.records([answer.prev_kv])
@@ -170,10 +170,10 @@ def put_lines(answer: Any, display: Display) -> Iterator[str]:
 
 def delete_request(words: Sequence[str], flags: Mapping[str, Any]) -> DeleteRangeRequest:
     """
-    Make a request of the words and flags of ``del``.
+    Build a delete request from the arguments and flags of ``del``.
 
     Raises:
-        CommandError: They do not go together.
+        CommandError: The arguments or flags are invalid or conflict.
     """
     if not 1 <= len(words) <= 2:
         raise bad_arguments("del command needs one argument as key and an optional argument as range_end")
@@ -198,7 +198,7 @@ async def _delete(ctl: Invocation) -> None:
 
 
 def delete_lines(answer: Any, display: Display) -> Iterator[str]:
-    """What the format ``simple`` says of a deletion."""
+    """Yield the ``simple`` output for a delete response."""
     yield str(answer.deleted)
     yield from display.records(answer.prev_kvs)
 
@@ -214,76 +214,73 @@ async def _compact(ctl: Invocation) -> None:
     ctl.output.lines([f"compacted revision {revision}"])
 
 
+CONSISTENCY = Flag("consistency", TEXT, "l", "Read mode: l (linearizable) or s (serializable, may be stale)")
 GET_FLAGS = (
-    Flag("consistency", TEXT, "l", "Linearizable(l) or Serializable(s)"),
-    Flag("count-only", SWITCH, "false", "Get only the count"),
-    Flag(
-        "from-key",
-        SWITCH,
-        "false",
-        "Get keys that are greater than or equal to the given key using byte compare",
-    ),
-    Flag("keys-only", SWITCH, "false", "Get only the keys"),
-    Flag("limit", INT, "0", "Maximum number of results"),
-    Flag("max-create-rev", INT, "0", "Maximum create revision"),
-    Flag("max-mod-rev", INT, "0", "Maximum modification revision"),
-    Flag("min-create-rev", INT, "0", "Minimum create revision"),
-    Flag("min-mod-rev", INT, "0", "Minimum modification revision"),
-    Flag("order", TEXT, "", "Order of results; ASCEND or DESCEND (ASCEND by default)"),
-    Flag("prefix", SWITCH, "false", "Get keys with matching prefix"),
-    Flag("print-value-only", SWITCH, "false", 'Only write values when using the "simple" output format'),
-    Flag("rev", INT, "0", "Specify the kv revision"),
-    Flag("sort-by", TEXT, "", "Sort target; CREATE, KEY, MODIFY, VALUE, or VERSION"),
-    Flag("stream", SWITCH, "false", "Have the range sent in pieces, however long it is", is_later=True),
+    CONSISTENCY,
+    Flag("count-only", SWITCH, "false", "Count the matching keys; requires --write-out=fields"),
+    Flag("from-key", SWITCH, "false", "Read <key> and every key that sorts after it"),
+    Flag("keys-only", SWITCH, "false", "Print keys without their values"),
+    Flag("limit", INT, "0", "Return at most this many keys; 0 means no limit"),
+    Flag("max-create-rev", INT, "0", "Skip keys created after this revision"),
+    Flag("max-mod-rev", INT, "0", "Skip keys last modified after this revision"),
+    Flag("min-create-rev", INT, "0", "Skip keys created before this revision"),
+    Flag("min-mod-rev", INT, "0", "Skip keys last modified before this revision"),
+    Flag("order", TEXT, "", "Sort direction: ASCEND (the default) or DESCEND"),
+    Flag("prefix", SWITCH, "false", "Read every key that starts with <key>"),
+    Flag("print-value-only", SWITCH, "false", "Print values without their keys; requires --write-out=simple"),
+    Flag("rev", INT, "0", "Read the keys as of this revision; 0 means the current one"),
+    Flag("sort-by", TEXT, "", "Field to sort on: KEY (the default), VALUE, VERSION, CREATE or MODIFY"),
+    Flag("stream", SWITCH, "false", "Fetch a large range in chunks instead of one response", is_later=True),
 )
 PUT_FLAGS = (
-    Flag("ignore-lease", SWITCH, "false", "updates the key using its current lease"),
-    Flag("ignore-value", SWITCH, "false", "updates the key using its current value"),
-    Flag("lease", TEXT, "0", "lease ID (in hexadecimal) to attach to the key"),
-    Flag("prev-kv", SWITCH, "false", "return the previous key-value pair before modification"),
+    Flag("ignore-lease", SWITCH, "false", "Leave the existing key's lease unchanged"),
+    Flag("ignore-value", SWITCH, "false", "Leave the existing key's value unchanged"),
+    Flag("lease", TEXT, "0", "Expire the key with the lease that has this hexadecimal ID"),
+    Flag("prev-kv", SWITCH, "false", "Also print the key and the value that was replaced"),
 )
 DELETE_FLAGS = (
-    Flag(
-        "from-key",
-        SWITCH,
-        "false",
-        "delete keys that are greater than or equal to the given key using byte compare",
-    ),
-    Flag("prefix", SWITCH, "false", "delete keys with matching prefix"),
-    Flag("prev-kv", SWITCH, "false", "return deleted key-value pairs"),
-    Flag("range", SWITCH, "false", "delete range of keys"),
+    Flag("from-key", SWITCH, "false", "Delete <key> and every key that sorts after it"),
+    Flag("prefix", SWITCH, "false", "Delete every key that starts with <key>"),
+    Flag("prev-kv", SWITCH, "false", "Also print the keys and values that were deleted"),
+    Flag("range", SWITCH, "false", "Delete up to [range-end] without the two-second warning"),
 )
+_RANGE_HELP = "With [range-end], selects the keys from <key> up to, but not including, [range-end]."
 COMMANDS = (
-    Command("get", "[options] <key> [range_end]", "Gets the key or a range of keys", _get, GET_FLAGS),
+    Command(
+        "get",
+        "<key> [range-end]",
+        "Read one key, a prefix or a key range",
+        _get,
+        GET_FLAGS,
+        _RANGE_HELP,
+        example="get jobs/ --prefix --limit=10",
+    ),
     Command(
         "put",
-        "[options] <key> <value> (<value> can also be given from stdin)",
-        "Puts the given key into the store",
+        "<key> [value]",
+        "Create a key or replace its value",
         _put,
         PUT_FLAGS,
-        "Without a value on the command line, all of the standard input is the value.\n"
-        "What begins with a hyphen is taken for a flag, unless it stands behind two of them:\n"
+        "If [value] is omitted, it is read from standard input.\n"
+        "Put -- before a key or value that starts with a hyphen:\n"
         "  {program} put -- -key -value",
+        example='put greeting "hello world"',
     ),
     Command(
         "del",
-        "[options] <key> [range_end]",
-        "Removes the specified key or range of keys [key, range_end)",
+        "<key> [range-end]",
+        "Delete one key, a prefix or a key range",
         _delete,
         DELETE_FLAGS,
+        _RANGE_HELP,
+        example="del jobs/ --prefix",
     ),
     Command(
         "compaction",
-        "[options] <revision>",
-        "Compacts the event history in etcd",
+        "<revision>",
+        "Discard the key history older than a revision",
         _compact,
-        (
-            Flag(
-                "physical",
-                SWITCH,
-                "false",
-                "'true' to wait for compaction to physically remove all old revisions",
-            ),
-        ),
+        (Flag("physical", SWITCH, "false", "Return only once the history is deleted from the database"),),
+        example="compaction 1200 --physical",
     ),
 )

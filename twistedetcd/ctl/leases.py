@@ -1,4 +1,4 @@
-"""``lease``: grant, revoke, timetolive, list and keep-alive."""
+"""The ``lease`` commands: grant, revoke, timetolive, list and keep-alive."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ RETRY_SECONDS = 0.5
 
 
 def _one(ctl: Invocation, missing: str) -> str:
-    """The one argument that a command takes."""
+    """Return the command's only argument, or fail with the message ``missing``."""
     if len(ctl.words) != 1:
         raise bad_arguments(missing)
     return ctl.words[0]
@@ -73,10 +73,10 @@ async def _list(ctl: Invocation) -> None:
 
 async def _renewed(ctl: Invocation, lease: int) -> LeaseKeepAliveResponse:
     """
-    Renew a lease.
+    Renew a lease once and return the response.
 
     Raises:
-        EtcdError: It could not be asked for.
+        EtcdError: The keep-alive call failed.
     """
     answers: list[LeaseKeepAliveResponse] = []
     call = (await ctl.channel()).open("/etcdserverpb.Lease/LeaseKeepAlive", answers.append)
@@ -112,29 +112,30 @@ async def _keep_alive(ctl: Invocation) -> None:
 
 
 COMMANDS = (
-    Command("lease", "<subcommand>", "Lease related commands"),
-    Command("lease grant", "<ttl>", "Creates leases", _grant),
-    Command("lease revoke", "<leaseID>", "Revokes leases", _revoke),
+    Command("lease", "<subcommand>", "Manage leases, which delete their keys on expiry"),
+    Command("lease grant", "<ttl>", "Create a lease with a TTL in seconds", _grant, example="lease grant 60"),
+    Command(
+        "lease revoke",
+        "<lease-id>",
+        "Delete a lease and its attached keys",
+        _revoke,
+        example="lease revoke 5c1e9a07b3d2f804",
+    ),
     Command(
         "lease timetolive",
-        "<leaseID> [options]",
-        "Get lease information",
+        "<lease-id>",
+        "Show a lease's granted and remaining TTL",
         _time_to_live,
-        (Flag("keys", SWITCH, "false", "Get keys attached to this lease"),),
+        (Flag("keys", SWITCH, "false", "Also list the keys that will expire with the lease"),),
+        example="lease timetolive 5c1e9a07b3d2f804 --keys",
     ),
-    Command("lease list", "", "List all active leases", _list),
+    Command("lease list", "", "Show the ID of every lease", _list, example="lease list"),
     Command(
         "lease keep-alive",
-        "[options] <leaseID>",
-        "Keeps leases alive (renew)",
+        "<lease-id>",
+        "Renew a lease until interrupted",
         _keep_alive,
-        (
-            Flag(
-                "once",
-                SWITCH,
-                "false",
-                "Resets the keep-alive time to its original value and cobrautl.Exits immediately",
-            ),
-        ),
+        (Flag("once", SWITCH, "false", "Renew the lease once, then exit"),),
+        example="lease keep-alive 5c1e9a07b3d2f804",
     ),
 )

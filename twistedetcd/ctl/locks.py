@@ -1,4 +1,4 @@
-"""``lock`` and ``elect``: a place in a queue, as long as the program runs."""
+"""The ``lock`` and ``elect`` commands, which hold a lock or leadership while the program runs."""
 
 from __future__ import annotations
 
@@ -25,17 +25,17 @@ async def _hold(
     ctl: Invocation, name: str, value: str, ttl_seconds: int, command: Sequence[str] = ()
 ) -> None:
     """
-    Wait in a queue, and stay in front until the program is to end, or another one has ended.
+    Acquire a lock or leadership, and hold it until interrupted or until ``command`` exits.
 
     Args:
-        ctl: The invocation.
-        name: The queue's.
-        value: What the place in it holds.
-        ttl_seconds: After how long others go on if this program is gone.
-        command: That other program, if there is one.
+        ctl: The command's context.
+        name: The lock or election name.
+        value: The value stored in the ownership key.
+        ttl_seconds: The lease TTL, after which ownership is released if this process dies.
+        command: An optional subprocess to run while holding the lock.
 
     Raises:
-        CommandError: The place was lost, or not reached; or the other program has failed.
+        CommandError: The lease expired, the wait was interrupted, or the subprocess failed.
     """
     client = EtcdClient(await ctl.channel(), ctl.outside.reactor)
     interrupted = ctl.outside.interrupted()
@@ -82,7 +82,7 @@ async def _elect(ctl: Invocation) -> None:
 
 
 async def _observe(ctl: Invocation, name: bytes) -> None:
-    """Show each leader, and each value that it proclaims, until the program is ended."""
+    """Print each new election leader and proclaimed value until the program is terminated."""
     keys = range_of(*prefix(name + b"/"))
     first = RangeRequest(**keys, limit=1, sort_target=RangeRequest.CREATE, sort_order=RangeRequest.ASCEND)
     client = EtcdClient(await ctl.channel(), ctl.outside.reactor)
@@ -100,16 +100,21 @@ async def _observe(ctl: Invocation, name: bytes) -> None:
 COMMANDS = (
     Command(
         "lock",
-        "<lockname> [exec-command arg1 arg2 ...]",
-        "Acquires a named lock",
+        "<name> [-- program [argument ...]]",
+        "Wait for a distributed lock and hold it",
         _lock,
-        (Flag("ttl", INT, "10", "timeout for session"),),
+        (Flag("ttl", INT, "10", "Seconds until the lock is released if this process dies"),),
+        "Holds the lock until interrupted or, if a program is given, until that program exits.\n"
+        "The program receives the environment variables ETCD_LOCK_KEY and ETCD_LOCK_REV.",
+        example="lock migration -- ./migrate.sh --all",
     ),
     Command(
         "elect",
-        "<election-name> [proposal]",
-        "Observes and participates in leader election",
+        "<name> [value]",
+        "Campaign in an application's election, or follow its leader",
         _elect,
-        (Flag("listen", SWITCH, "false", "observation mode", "l"),),
+        (Flag("listen", SWITCH, "false", "Print each new leader instead of campaigning", "l"),),
+        "A candidate publishes [value] once elected, and stays leader until interrupted.",
+        example="elect scheduler host-1",
     ),
 )

@@ -18,33 +18,33 @@ from twistedetcd.ctl.process import Process
 from twistedetcd.ctl.usage import usage
 from twistedetcd.errors import EtcdError
 
-GARBAGE = 100_000
-"""Allocations before garbage is looked for: more than an import makes, which leaves none."""
+GC_THRESHOLD = 100_000
+"""Garbage collector threshold, high enough that imports (which leave no garbage) trigger no collection."""
 
 
 def main() -> None:
-    """Carry out the command line, and end the process."""
-    if hasattr(gc, "set_threshold"):  # PyPy's collector has none
-        gc.set_threshold(GARBAGE)
+    """Run the command in ``sys.argv`` and exit the process."""
+    if hasattr(gc, "set_threshold"):  # missing on PyPy
+        gc.set_threshold(GC_THRESHOLD)
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     program = os.path.basename(sys.argv[0])
     output, errors = Output(_stream(1)), Output(_stream(2))
     try:
         status = run(sys.argv[1:], program, os.environ, output, errors, Process())
     except BrokenPipeError:
-        # Nobody reads any more, as after `| head`: end as a program does that does not ignore the signal.
+        # The reader closed the pipe, as `| head` does: die from SIGPIPE like other Unix programs.
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         os.kill(os.getpid(), signal.SIGPIPE)
         raise
-    # All is written.  To take down what was imported would take a fifth of the time of most commands.
+    # Output is already flushed.  Interpreter shutdown would take a fifth of most commands' run time.
     os._exit(status)
 
 
 def _stream(number: int) -> BinaryIO:
     """
-    Open a standard stream, or nothing in its place if it is closed.
+    Open a standard file descriptor for buffered writing, or the null device if it is closed.
 
-    Python's own may write a part of what they are given, and say nothing, if PYTHONUNBUFFERED is set.
+    Python's own streams can silently make partial writes when PYTHONUNBUFFERED is set.
     """
     try:
         return open(number, "wb", closefd=False)
@@ -61,15 +61,15 @@ def run(
     outside: Outside,
 ) -> int:
     """
-    Carry out a command line.
+    Parse and execute a command line.
 
     Args:
-        line: What follows the program's name.
-        program: That name.
-        environ: The environment.
-        output: For results.
-        errors: For all else.
-        outside: Leads to the cluster.
+        line: The arguments after the program name.
+        program: The name that the program was invoked by.
+        environ: The process environment.
+        output: The stream for results.
+        errors: The stream for errors and log lines.
+        outside: Access to the reactor, network, signals and subprocesses.
 
     Returns:
         The exit status.
@@ -87,9 +87,9 @@ def run(
         flags = {flag.name: given.get(flag.name, flag.initial) for flag in (*command.flags, *found.inherited)}
         invocation = Invocation(found.rest, words, flags, given, program, environ, outside, output, errors)
         try:
-            doing = command.run(invocation)
-            if doing is not None:
-                outside.wait(doing)
+            coroutine = command.run(invocation)
+            if coroutine is not None:
+                outside.wait(coroutine)
         except EtcdError as error:
             raise invocation.failed(error) from error
     except MisuseError as error:

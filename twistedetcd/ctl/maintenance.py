@@ -1,4 +1,4 @@
-"""``alarm``, ``downgrade`` and ``snapshot``."""
+"""The maintenance commands: ``alarm``, ``downgrade`` and ``snapshot``."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _ACTIONS = {
     "cancel": DowngradeRequest.CANCEL,
 }
 _PAGE_BYTES, _DIGEST_BYTES = 512, 32
-"""A snapshot is whole pages, and then the SHA-256 digest of them."""
+"""A snapshot consists of whole pages followed by their SHA-256 digest."""
 
 
 def _alarm_lines(alarms: Iterable[Any]) -> Iterator[str]:
@@ -79,72 +79,82 @@ async def _save(ctl: Invocation) -> None:
     if len(endpoints) != 1:
         chosen = f"not multiple [{' '.join(endpoints)}]"
         raise CommandError(f"snapshot must be requested to one selected node, {chosen}", INTERRUPTED)
-    aside = f"{path}.part"
+    partial = f"{path}.part"
     try:
-        file = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+        file = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     except OSError as error:
-        reason = f"open {aside}: {(error.strerror or '').lower()}"
-        raise CommandError(f"could not open {aside} ({reason})", INTERRUPTED) from error
+        reason = f"open {partial}: {(error.strerror or '').lower()}"
+        raise CommandError(f"could not open {partial} ({reason})", INTERRUPTED) from error
     try:
         with os.fdopen(file, "wb") as target:
             version = await _receive(ctl, target)
-        os.rename(aside, path)
+        os.rename(partial, path)
     except BaseException as error:
         if isinstance(error, OSError):
-            error.filename = error.filename or aside  # such as of a disk without room
-        os.unlink(aside)
+            error.filename = error.filename or partial  # write errors such as ENOSPC name no file
+        os.unlink(partial)
         raise
-    LocalFiles().sync_directory(os.path.dirname(os.path.abspath(path)))  # else a power loss takes its name
+    LocalFiles().sync_directory(os.path.dirname(os.path.abspath(path)))  # make the rename durable
     ctl.output.lines([f"Snapshot saved at {path}", *([f"Server version {version}"] if version else [])])
 
 
 async def _receive(ctl: Invocation, target: Any) -> str:
-    """Write a snapshot into a file, durably; returns the version of the member's store."""
+    """Download a snapshot into a file, fsync it, and return the member's storage version."""
     version = ""
     size = 0
-    tell = progress()
+    report = progress()
 
     def received(piece: SnapshotResponse) -> None:
         nonlocal version, size
         version = version or piece.version
         target.write(piece.blob)
         size += len(piece.blob)
-        tell(min(size / (size + piece.remaining_bytes or 1), ALMOST))
+        report(min(size / (size + piece.remaining_bytes or 1), ALMOST))
 
-    # As with etcdctl, it may take as long as it likes unless somebody says how long.
+    # As in etcdctl, the download has no timeout unless --command-timeout is set explicitly.
     seconds = ctl.settings["command-timeout"] if "command-timeout" in ctl.typed else None
     await ctl.stream("Maintenance/Snapshot", SnapshotRequest(), received, seconds, INTERRUPTED)
     if size % _PAGE_BYTES != _DIGEST_BYTES:
         raise CommandError(f"sha256 checksum not found [bytes: {size}]", INTERRUPTED)
     target.flush()
     os.fsync(target.fileno())
-    tell(1.0)
+    report(1.0)
     return version
 
 
 COMMANDS = (
-    Command("alarm", "<subcommand>", "Alarm related commands"),
-    Command("alarm disarm", "", "Disarms all alarms", _disarm),
-    Command("alarm list", "", "Lists all alarms", _alarms),
-    Command("downgrade", "<TARGET_VERSION>", "Downgrade related commands"),
+    Command("alarm", "<subcommand>", "Show or clear NOSPACE and CORRUPT alarms"),
+    Command("alarm disarm", "", "Clear every active alarm", _disarm, example="alarm disarm"),
+    Command("alarm list", "", "Show each active alarm and its member", _alarms, example="alarm list"),
+    Command("downgrade", "<subcommand>", "Prepare the cluster to run the previous version"),
     Command(
         "downgrade validate",
-        "<TARGET_VERSION>",
-        "Validate downgrade capability before starting downgrade",
+        "<version>",
+        "Test whether the cluster can be downgraded to a version",
         _downgrade("validate"),
+        example="downgrade validate 3.5",
     ),
     Command(
-        "downgrade enable", "<TARGET_VERSION>", "Start a downgrade action to cluster", _downgrade("enable")
+        "downgrade enable",
+        "<version>",
+        "Lower the cluster version so that members can be rolled back",
+        _downgrade("enable"),
+        example="downgrade enable 3.5",
     ),
-    Command("downgrade cancel", "", "Cancel the ongoing downgrade action to cluster", _downgrade("cancel")),
-    Command("snapshot", "<subcommand>", "Manages etcd node snapshots"),
+    Command(
+        "downgrade cancel",
+        "",
+        "Abort a downgrade in progress",
+        _downgrade("cancel"),
+        example="downgrade cancel",
+    ),
+    Command("snapshot", "<subcommand>", "Back up the database"),
     Command(
         "snapshot save",
-        "<filename>",
-        "Stores an etcd node backend snapshot to a given file",
+        "<file>",
+        "Download a backup of one member's database",
         _save,
-        description="The file is there once it is complete.  Name one endpoint: the store is that member's.\n"
-        "\n"
-        "  {program} --endpoints=10.0.0.1:2379 snapshot save /backup/etcd.db",
+        description="Specify exactly one endpoint. The file appears only when the download is complete.",
+        example="snapshot save backup.db --endpoints=10.0.0.1:2379",
     ),
 )

@@ -1,4 +1,4 @@
-"""``member``: list, add, remove, update and promote; and ``move-leader``."""
+"""The membership commands: ``member`` and ``move-leader``."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from twistedetcd.ctl.display import Rows
 from twistedetcd.ctl.errors import CommandError, bad_arguments
 from twistedetcd.ctl.fields import boolean
 from twistedetcd.ctl.invocation import Invocation
-from twistedetcd.ctl.keys import is_serializable
+from twistedetcd.ctl.keys import CONSISTENCY, is_serializable
 from twistedetcd.pb.rpc_pb2 import (
     MemberAddRequest,
     MemberListRequest,
@@ -53,10 +53,10 @@ def _member(words: Sequence[str]) -> int:
 
 def _peer_urls(text: str) -> list[str]:
     """
-    Read the flag ``--peer-urls``.
+    Validate and split the value of ``--peer-urls``.
 
     Raises:
-        CommandError: There is none, or one is no URL of a member.
+        CommandError: The value is empty or contains an invalid URL.
     """
     if not text:
         raise bad_arguments("member peer urls not provided")
@@ -140,39 +140,54 @@ async def _move_leader(ctl: Invocation) -> None:
     raise bad_arguments(f"no leader endpoint given at [{' '.join(endpoints)}]")
 
 
+_PEER_URLS = Flag("peer-urls", TEXT, "", "URLs at which peers reach the member, separated by commas")
 COMMANDS = (
-    Command("member", "<subcommand>", "Membership related commands"),
+    Command("member", "<subcommand>", "Show or change the cluster membership"),
     Command(
         "member add",
-        "<memberName> [options]",
-        "Adds a member into the cluster",
+        "<name>",
+        "Register a new member and print the settings to start it with",
         _add,
-        (
-            Flag("learner", SWITCH, "false", "indicates if the new member is raft learner"),
-            Flag("peer-urls", TEXT, "", "comma separated peer URLs for the new member."),
-        ),
+        (Flag("learner", SWITCH, "false", "Add the member as a non-voting learner"), _PEER_URLS),
+        example="member add m4 --peer-urls=http://10.0.0.4:2380 --learner",
     ),
-    Command("member remove", "<memberID>", "Removes a member from the cluster", _remove),
+    Command(
+        "member remove",
+        "<member-id>",
+        "Take a member out of the cluster permanently",
+        _remove,
+        example="member remove 3b7f52c8d90e41a6",
+    ),
     Command(
         "member update",
-        "<memberID> [options]",
-        "Updates a member in the cluster",
+        "<member-id>",
+        "Change a member's peer URLs",
         _update,
-        (Flag("peer-urls", TEXT, "", "comma separated peer URLs for the updated member."),),
+        (_PEER_URLS,),
+        example="member update 3b7f52c8d90e41a6 --peer-urls=http://10.0.0.5:2380",
     ),
     Command(
         "member list",
         "",
-        "Lists all members in the cluster",
+        "Show each member's ID, name and URLs",
         _list,
-        (Flag("consistency", TEXT, "l", "Linearizable(l) or Serializable(s)"),),
-        "A line for each: id, status, name, URLs for members, URLs for clients, and whether it is a learner.",
+        (CONSISTENCY,),
+        "Prints one line per member: ID, status, name, peer URLs, client URLs, and whether it is a learner.",
+        example="member list --write-out=table",
     ),
-    Command("member promote", "<memberID>", "Promotes a non-voting member in the cluster", _promote),
+    Command(
+        "member promote",
+        "<member-id>",
+        "Turn a learner that has caught up into a voting member",
+        _promote,
+        example="member promote 3b7f52c8d90e41a6",
+    ),
     Command(
         "move-leader",
-        "<transferee-member-id>",
-        "Transfers leadership to another etcd cluster member.",
+        "<member-id>",
+        "Make the given member the Raft leader",
         _move_leader,
+        description="--endpoints must include the current leader.",
+        example="move-leader 3b7f52c8d90e41a6",
     ),
 )

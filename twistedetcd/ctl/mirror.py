@@ -1,4 +1,4 @@
-"""``make-mirror``: another cluster follows this one."""
+"""The ``make-mirror`` command: continuous replication of keys to another cluster."""
 
 from __future__ import annotations
 
@@ -18,22 +18,22 @@ from twistedetcd.ctl.keyboard import user_and_password
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.pb.rpc_pb2 import RangeRequest, RequestOp
 
-TELL_SECONDS = 30.0
+REPORT_SECONDS = 30.0
 PAGE_KEYS = 1000
 
 
 class _Destination:
     """
-    Where keys go.
+    The cluster that receives the mirrored keys.
 
     Args:
-        client: Leads there.
-        source: What the keys begin with here.
-        target: What they begin with there.
-        operations_max: How many changes a transaction may make.
+        client: A client of the destination cluster.
+        source: The key prefix in the source cluster.
+        target: The key prefix in the destination cluster.
+        operations_max: The maximum number of operations per transaction.
 
     Attributes:
-        total: How many changes were made.
+        total: The number of changes written so far.
     """
 
     def __init__(self, client: EtcdClient, source: bytes, target: bytes, operations_max: int) -> None:
@@ -44,11 +44,11 @@ class _Destination:
         self._operations_max = operations_max
 
     def name(self, key: bytes) -> bytes:
-        """What a key is called there."""
+        """Return the destination key for a source key."""
         return self._target + key[len(self._source) :]
 
     async def write(self, changes: Sequence[RequestOp]) -> None:
-        """Make changes, in as many transactions as they need."""
+        """Write changes to the destination, split into transactions within the operation limit."""
         for at in range(0, len(changes), self._operations_max):
             part = changes[at : at + self._operations_max]
             await self._client.txn([], part)
@@ -68,9 +68,9 @@ async def _mirror(ctl: Invocation) -> None:
     there = EtcdClient(ctl.outside.connect(_settings(ctl), ctl.words), clock)
     here = EtcdClient(await ctl.channel(), clock)
     destination = _Destination(there, source, target, flags["max-txn-ops"])
-    telling = LoopingCall(lambda: ctl.output.lines([str(destination.total)]))
-    telling.clock = clock
-    telling.start(TELL_SECONDS, now=False)
+    reporter = LoopingCall(lambda: ctl.output.lines([str(destination.total)]))
+    reporter.clock = clock
+    reporter.start(REPORT_SECONDS, now=False)
     revision = flags["rev"]
     if revision <= 1:
         revision = await _copy(ctl, destination, source) + 1
@@ -80,13 +80,13 @@ async def _mirror(ctl: Invocation) -> None:
     async for event in watch:
         key = destination.name(event.kv.key)
         changes.append(delete(key) if event.type == Event.DELETE else put(key, event.kv.value))
-        if watch.revision == event.kv.mod_revision:  # there are no more of this one
+        if watch.revision == event.kv.mod_revision:  # the last event of this revision
             await destination.write(changes)
             changes = []
 
 
 def _settings(ctl: Invocation) -> dict[str, Any]:
-    """Those for the way to the destination."""
+    """Return the connection settings for the destination cluster."""
     flags = ctl.flags
     prompt = "Destination Password: "
     user, password = user_and_password(flags["dest-user"], flags["dest-password"], prompt, ctl.output)
@@ -101,7 +101,7 @@ def _settings(ctl: Invocation) -> dict[str, Any]:
 
 
 async def _copy(ctl: Invocation, destination: _Destination, source: bytes) -> int:
-    """Copy all keys as they are at one revision, and return that."""
+    """Copy the keys under the prefix as of a single revision, and return that revision."""
     keys = range_of(*prefix(source))
     revision = 0
     while True:
@@ -116,62 +116,23 @@ async def _copy(ctl: Invocation, destination: _Destination, source: bytes) -> in
 COMMANDS = (
     Command(
         "make-mirror",
-        "[options] <destination>",
-        "Makes a mirror at the destination etcd cluster",
+        "<destination-endpoint>",
+        "Copy keys to another cluster and keep replicating their changes",
         _mirror,
         (
-            Flag(
-                "dest-cacert",
-                TEXT,
-                "",
-                "Verify certificates of TLS enabled secure servers using this CA bundle",
-            ),
-            Flag(
-                "dest-cert",
-                TEXT,
-                "",
-                "Identify secure client using this TLS certificate file for the destination cluster",
-            ),
-            Flag(
-                "dest-insecure-transport",
-                SWITCH,
-                "true",
-                "Disable transport security for client connections",
-            ),
-            Flag("dest-key", TEXT, "", "Identify secure client using this TLS key file"),
-            Flag(
-                "dest-password",
-                TEXT,
-                "",
-                "Destination password for authentication (if this option is used, "
-                "--user option shouldn't include password)",
-            ),
-            Flag(
-                "dest-prefix",
-                TEXT,
-                "",
-                "destination prefix to mirror a prefix to a different prefix in the destination cluster",
-            ),
-            Flag(
-                "dest-user",
-                TEXT,
-                "",
-                "Destination username[:password] for authentication (prompt if password is not supplied)",
-            ),
-            Flag(
-                "max-txn-ops",
-                UINT,
-                "128",
-                "Maximum number of operations permitted in a transaction during syncing updates.",
-            ),
-            Flag(
-                "no-dest-prefix",
-                SWITCH,
-                "false",
-                "mirror key-values to the root of the destination cluster",
-            ),
-            Flag("prefix", TEXT, "", "Key-value prefix to mirror"),
-            Flag("rev", INT, "0", "Specify the kv revision to start to mirror"),
+            Flag("dest-cacert", TEXT, "", "PEM file of the CAs trusted for the destination's certificate"),
+            Flag("dest-cert", TEXT, "", "PEM file of the client certificate presented to the destination"),
+            Flag("dest-insecure-transport", SWITCH, "true", "Allow plaintext connections to the destination"),
+            Flag("dest-key", TEXT, "", "PEM file of the private key for --dest-cert"),
+            Flag("dest-password", TEXT, "", "Password for --dest-user; prompted for if missing"),
+            Flag("dest-prefix", TEXT, "", "Replace --prefix with this prefix in the copied keys"),
+            Flag("dest-user", TEXT, "", "Authenticate to the destination as NAME or NAME:PASSWORD"),
+            Flag("max-txn-ops", UINT, "128", "Write at most this many changes per destination transaction"),
+            Flag("no-dest-prefix", SWITCH, "false", "Strip --prefix from the copied keys"),
+            Flag("prefix", TEXT, "", "Copy only the keys that start with this prefix"),
+            Flag("rev", INT, "0", "Skip the initial copy and replay changes from this revision"),
         ),
+        "Runs until interrupted, and prints the total number of changes written every 30 seconds.",
+        example="make-mirror 10.1.0.1:2379 --prefix=config/",
     ),
 )

@@ -1,4 +1,4 @@
-"""The process that a command has for itself: a reactor that runs until the command has done its work."""
+"""The runtime of a command: reactor, signals, stdin and subprocesses."""
 
 from __future__ import annotations
 
@@ -17,30 +17,30 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
 KILLED = 255
-"""The exit status of a program that a signal has ended, as ``etcdctl`` passes it on."""
+"""The exit status that ``etcdctl`` reports for a subprocess killed by a signal."""
 T = TypeVar("T")
 
 
 class Process:
-    """See `twistedetcd.ctl.invocation.Outside`.  What a command does not need is not imported."""
+    """The production `twistedetcd.ctl.invocation.Outside`.  Imports are lazy to keep startup fast."""
 
     _is_logging = False
 
     @cached_property
     def reactor(self) -> Any:
-        """The reactor."""
+        """The global reactor, switched to the monotonic clock."""
         import time
 
         from twisted.internet import reactor
 
         own: Any = reactor
-        own.seconds = time.monotonic  # its own is the wall clock, which somebody may set
+        own.seconds = time.monotonic  # the default is the wall clock, which can jump
         return own
 
     def connect(
         self, settings: Mapping[str, Any], endpoints: Sequence[str], requires_leader: bool = False
     ) -> IChannel:
-        """A channel over the network."""
+        """Return a network channel, first starting to log to stderr if ``--debug`` is set."""
         from twistedetcd.ctl.connecting import connect
 
         if settings["debug"] and not self._is_logging:
@@ -51,25 +51,25 @@ class Process:
         return connect(self.reactor, settings, endpoints, requires_leader)
 
     def interrupted(self) -> Deferred[None]:
-        """See `Outside`."""
+        """Install SIGINT and SIGTERM handlers, and return a Deferred that fires on the first signal."""
         from twisted.internet.defer import Deferred
 
-        told: Deferred[None] = Deferred()
+        deferred: Deferred[None] = Deferred()
 
-        def tell() -> None:
-            if not told.called:
-                told.callback(None)
+        def fire() -> None:
+            if not deferred.called:
+                deferred.callback(None)
 
         for number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(number, lambda number, frame: self.reactor.callFromThread(tell))
-        return told
+            signal.signal(number, lambda number, frame: self.reactor.callFromThread(fire))
+        return deferred
 
     def line(self) -> Deferred[str]:
-        """See `Outside`."""
-        return self._aside(sys.stdin.readline)
+        """Read a line from stdin without blocking the reactor."""
+        return self._in_thread(sys.stdin.readline)
 
     def run(self, command: Sequence[str], environ: Mapping[str, str]) -> Deferred[int]:
-        """See `Outside`."""
+        """Run a subprocess, and return a Deferred that fires with its exit status."""
 
         def run() -> int:
             try:
@@ -81,14 +81,14 @@ class Process:
                 raise CommandError(f'exec: "{command[0]}": {reason}') from error
             return status if status >= 0 else KILLED
 
-        return self._aside(run)
+        return self._in_thread(run)
 
-    def _aside(self, work: Callable[[], T]) -> Deferred[T]:
-        """Do what blocks, where it does not hold up the end of the program as the reactor's threads would."""
+    def _in_thread(self, work: Callable[[], T]) -> Deferred[T]:
+        """Run blocking work in a daemon thread; the reactor's thread pool would delay process exit."""
         from twisted.internet.defer import Deferred
         from twisted.python.failure import Failure
 
-        told: Deferred[T] = Deferred()
+        deferred: Deferred[T] = Deferred()
 
         def do() -> None:
             result: T | Failure
@@ -96,13 +96,13 @@ class Process:
                 result = work()
             except CommandError:
                 result = Failure()
-            self.reactor.callFromThread(told.callback, result)
+            self.reactor.callFromThread(deferred.callback, result)
 
         Thread(target=do, daemon=True).start()
-        return told
+        return deferred
 
     def wait(self, doing: Coroutine[Any, Any, None]) -> None:
-        """Run the reactor until something is done; raises what that raises."""
+        """Run the reactor until a coroutine completes, propagating its exception."""
         from twisted.internet.defer import Deferred
         from twisted.python.failure import Failure
 
@@ -115,7 +115,7 @@ class Process:
 
         Deferred.fromCoroutine(doing).addBoth(done)
         if not results:
-            # Signals end the process, unless the command has something to put in order before.
+            # Signals terminate the process, unless the command calls `interrupted` to clean up first.
             self.reactor.run(installSignalHandlers=False)
         [result] = results
         if isinstance(result, Failure):

@@ -1,4 +1,4 @@
-"""Reads the lines that people type into `txn` and ``watch -i``: words, some of them in quotes."""
+"""The tokenizer for input lines of ``txn`` and ``watch -i``."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from twistedetcd.ctl.errors import INVALID_INPUT, CommandError
 QUOTED = (
     r'"(?:[^"\\]|\\(?:[abfnrtv\\"]|[0-3][0-7]{2}|x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}))*"|`[^`]*`'
 )
-"""Text in quotes, as in Go's source."""
+"""A regular expression that matches a Go string literal."""
 _WORD = re.compile(r"""("(?:[^"\\]|\\.)*")|'([^']*)'|([^'"\s]\S*[^'"\s]?)""", re.ASCII)
 _ESCAPE = re.compile(rb"\\([abfnrtv\\\"]|[0-7]{3}|x..|u.{4}|U.{8})", re.DOTALL)
 _LETTERS = {
@@ -27,7 +27,7 @@ _LETTERS = {
 
 
 def unquoted(text: str) -> bytes:
-    """What is between the quotes of text that `QUOTED` matches."""
+    """Decode a Go string literal that matches `QUOTED`."""
     inside = os.fsencode(text[1:-1])
     return inside if text[0] == "`" else _ESCAPE.sub(_unescaped, inside)
 
@@ -43,10 +43,10 @@ def _unescaped(found: re.Match[bytes]) -> bytes:
 
 def split(line: str) -> list[str]:
     """
-    Split a line into words, as they would be on a command line.
+    Split a line into arguments, honouring single and double quotes.
 
     Raises:
-        CommandError: A word in quotes has something behind a backslash that means nothing there.
+        CommandError: A double-quoted argument contains an invalid escape sequence.
     """
     words = []
     for found in _WORD.finditer(line):

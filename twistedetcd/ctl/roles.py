@@ -1,4 +1,4 @@
-"""``role``: what users may do."""
+"""The ``role`` commands, which manage roles and their key permissions."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _KINDS = {"READ": Permission.READ, "WRITE": Permission.WRITE, "READWRITE": Permi
 
 
 def _one(ctl: Invocation, command: str) -> str:
-    """The one argument that a command takes."""
+    """Return the role name, which must be the command's only argument."""
     if len(ctl.words) != 1:
         raise bad_arguments(f"role {command} command requires role name as its argument")
     return ctl.words[0]
@@ -45,7 +45,7 @@ async def _get(ctl: Invocation) -> None:
 
 
 def role_lines(role: str, answer: Any) -> Iterator[str]:
-    """What the format ``simple`` says of a role."""
+    """Yield the ``simple`` output for a role and its permissions."""
     yield f"Role {role}"
     permissions = list(answer.perm)
     if role == "root" and not permissions:
@@ -74,13 +74,13 @@ async def _list(ctl: Invocation) -> None:
 
 
 def _range(words: Sequence[str], flags: Mapping[str, Any]) -> dict[str, bytes]:
-    """The keys that words and flags name."""
+    """Return the key range selected by the arguments, ``--prefix`` and ``--from-key``."""
     is_prefix, is_open = flags["prefix"], flags["from-key"]
     key = os.fsencode(words[0])
     if is_prefix and is_open and (not key or len(words) == 1):
         raise bad_arguments("--from-key and --prefix flags are mutually exclusive")
     if not key:
-        # Every key there is; without a flag, the one that no key has.
+        # An empty key means all keys with either flag, and otherwise the single key "\0".
         return {"key": OPEN, "range_end": OPEN} if is_prefix or is_open else {"key": OPEN}
     if len(words) > 1:
         for name in ("prefix", "from-key"):
@@ -123,36 +123,36 @@ async def _revoke(ctl: Invocation) -> None:
     ctl.display.show(answer, f"Permission of {shown} is revoked from role {role}")
 
 
-def _range_flags(verb: str) -> tuple[Flag, ...]:
-    return (
-        Flag(
-            "from-key",
-            SWITCH,
-            "false",
-            f"{verb} a permission of keys that are greater than or equal to the given key using byte compare",
-        ),
-        Flag("prefix", SWITCH, "false", f"{verb} a prefix permission"),
-    )
-
-
+_RANGE_FLAGS = (
+    Flag("from-key", SWITCH, "false", "The permission covers <key> and every key that sorts after it"),
+    Flag("prefix", SWITCH, "false", "The permission covers every key that starts with <key>"),
+)
 COMMANDS = (
-    Command("role", "<subcommand>", "Role related commands"),
-    Command("role add", "<role name>", "Adds a new role", _add),
-    Command("role delete", "<role name>", "Deletes a role", _delete),
-    Command("role get", "<role name>", "Gets detailed information of a role", _get),
-    Command("role list", "", "Lists all roles", _list),
+    Command("role", "<subcommand>", "Manage roles and their key permissions"),
+    Command("role add", "<role>", "Create a role with no permissions", _add, example="role add worker"),
+    Command(
+        "role delete",
+        "<role>",
+        "Remove a role and revoke it from all users",
+        _delete,
+        example="role delete worker",
+    ),
+    Command("role get", "<role>", "Show the keys a role can read and write", _get, example="role get worker"),
+    Command("role list", "", "Show the name of every role", _list, example="role list"),
     Command(
         "role grant-permission",
-        "[options] <role name> <permission type> <key> [endkey]",
-        "Grants a key to a role",
+        "<role> <read|write|readwrite> <key> [range-end]",
+        "Allow a role to access a key, a prefix or a key range",
         _grant,
-        _range_flags("grant"),
+        _RANGE_FLAGS,
+        example="role grant-permission worker readwrite jobs/ --prefix",
     ),
     Command(
         "role revoke-permission",
-        "<role name> <key> [endkey]",
-        "Revokes a key from a role",
+        "<role> <key> [range-end]",
+        "Withdraw one of a role's permissions",
         _revoke,
-        _range_flags("revoke"),
+        _RANGE_FLAGS,
+        example="role revoke-permission worker jobs/ --prefix",
     ),
 )

@@ -1,4 +1,4 @@
-"""Scripts that make a shell complete commands and flags."""
+"""Generation of tab completion scripts for bash, fish and zsh."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from twistedetcd.ctl.commands import ROOT, Command, every_command
 from twistedetcd.ctl.globals import GLOBAL_FLAGS
 
 
-class _Next(NamedTuple):
+class _Candidates(NamedTuple):
     """
-    What may follow a command.
+    The completion candidates after a command.
 
     Attributes:
-        name: The command's; empty for the program itself.
-        words: The commands of a group, each with a line about it.
-        flags: Beside the global ones.
+        name: The command name; empty for the top level.
+        words: The summary of each subcommand, by name.
+        flags: Flags in addition to the global ones.
     """
 
     name: str
@@ -26,17 +26,17 @@ class _Next(NamedTuple):
     flags: tuple[Flag, ...]
 
 
-def _all() -> Iterator[_Next]:
-    """For each command; a group comes after its commands, and the program itself at last."""
+def _all() -> Iterator[_Candidates]:
+    """Yield completion candidates, most specific first: commands, then groups, then the top level."""
     commands = list(every_command())
     groups = {command.name: command for command in commands if command.run is None}
     for command in commands:
         if command.run is not None:
             group = groups.get(command.name.partition(" ")[0])
-            yield _Next(command.name, {}, command.flags + (group.flags if group else ()))
+            yield _Candidates(command.name, {}, command.flags + (group.flags if group else ()))
     for group in (*groups.values(), ROOT):
         inside = [one for one in commands if _parent(one) == group.name]
-        yield _Next(group.name, {one.name.rpartition(" ")[2]: one.about for one in inside}, group.flags)
+        yield _Candidates(group.name, {one.name.rpartition(" ")[2]: one.about for one in inside}, group.flags)
 
 
 def _parent(command: Command) -> str:
@@ -49,7 +49,7 @@ _{program}() {{
     local typed="" word skips="" found
     for word in "${{COMP_WORDS[@]:1:COMP_CWORD-1}}"; do
         if [[ $skips ]]; then skips=""
-        elif [[ $word == "=" ]]; then skips=1  # what follows is the value of a flag
+        elif [[ $word == "=" ]]; then skips=1  # the next word is a flag's value
         elif [[ $word != -* ]]; then typed+="$word "
         fi
     done
@@ -124,10 +124,10 @@ _SCRIPTS: Mapping[str, Callable[[str], Iterator[str]]] = {"bash": _bash, "fish":
 
 def script(shell: str, program: str) -> str:
     """
-    Return a script.
+    Return the tab completion script for a shell.
 
     Args:
-        shell: bash, fish or zsh.
-        program: What the program is called.
+        shell: ``bash``, ``fish`` or ``zsh``.
+        program: The program name to complete.
     """
     return "\n".join(_SCRIPTS[shell](program))

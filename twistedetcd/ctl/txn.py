@@ -1,4 +1,4 @@
-"""``txn``: conditions and two lists of requests, read from the standard input, in one transaction."""
+"""The ``txn`` command, which reads a transaction from stdin and executes it."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _RESULTS = {"=": Compare.EQUAL, "!=": Compare.NOT_EQUAL, ">": Compare.GREATER, "
 
 
 class _Target(NamedTuple):
-    """What a condition compares: its number, the field that it is compared with, and how that is written."""
+    """A comparison target: its enum value, its field in ``Compare``, and the operand's numeric base."""
 
     number: Compare.CompareTarget
     field: str
@@ -60,10 +60,10 @@ _TARGETS: Mapping[str, _Target] = {
 
 def condition(line: str) -> Compare:
     """
-    Read a condition, such as ``mod("key") > "0"``.
+    Parse a transaction comparison, such as ``mod("key") > "0"``.
 
     Raises:
-        CommandError: It is none.
+        CommandError: The comparison is malformed.
     """
     name, opens, rest = line.partition("(")
     if not opens:
@@ -101,10 +101,10 @@ def _malformed(what: str) -> CommandError:
 
 def operation(line: str) -> RequestOp:
     """
-    Read a request, such as ``put key "a value" --prev-kv``.
+    Parse a transaction operation, such as ``put key "a value" --prev-kv``.
 
     Raises:
-        CommandError: It is none.
+        CommandError: The operation is malformed.
     """
     words = split(line)
     if len(words) < 2:
@@ -113,7 +113,7 @@ def operation(line: str) -> RequestOp:
     name = complete(words[0], flags)
     try:
         if name not in flags:
-            raise MisuseError(f"there is no {name} here")
+            raise MisuseError(f"unknown transaction operation {name}; use get, put or del")
         words, given = parse_flags(words[1:], flags[name])
     except MisuseError as error:
         raise CommandError(f"invalid txn request: {line}", INVALID_INPUT) from error
@@ -128,7 +128,7 @@ def operation(line: str) -> RequestOp:
 
 
 def _lines() -> Iterator[str]:
-    """The lines up to the next empty one."""
+    """Yield lines from stdin up to the next blank line."""
     while line := sys.stdin.readline():
         if not line.endswith("\n"):
             break
@@ -171,20 +171,21 @@ def _shown(answer: Any, display: Display) -> Iterator[str]:
 COMMANDS = (
     Command(
         "txn",
-        "[options]",
-        "Txn processes all the requests in one transaction",
+        "",
+        "Run an atomic if/then/else transaction read from standard input",
         _txn,
-        (Flag("interactive", SWITCH, "false", "Input transaction in interactive mode", "i"),),
-        "Reads from the standard input, each part up to an empty line: conditions; requests for the\n"
-        "case that all of them hold; requests for the other case.\n"
+        (Flag("interactive", SWITCH, "false", "Prompt for each section of the transaction", "i"),),
+        "The input has three sections, each ended by a blank line: comparisons, operations to run\n"
+        "if all comparisons are true, and operations to run otherwise.\n"
         "\n"
         '  version("job") = "0"\n'
         "\n"
-        '  put job "of this host"\n'
+        '  put job "claimed by host-1"\n'
         "\n"
         "  get job\n"
         "\n"
-        "A condition compares the version, create (revision), mod (revision), value or lease of a key\n"
-        "by =, !=, < or >.  Requests are get, put and del, with their flags.",
+        "A comparison tests a key's version, create (revision), mod (revision), value or lease\n"
+        "with =, !=, < or >. The operations are get, put and del, with their usual flags.",
+        example="txn --interactive",
     ),
 )

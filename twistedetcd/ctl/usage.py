@@ -1,43 +1,45 @@
-"""What the program says of itself: after a mistake as ``etcdctl`` does, and in full with ``--help``."""
+"""Usage screens: a short one after a usage error, and a full one for ``--help``."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from twistedetcd.commands.flags import LIST, TEXT, Flag
 from twistedetcd.commands.numbers import quoted
 from twistedetcd.commands.printing import columns
-from twistedetcd.ctl.commands import HELP, PROGRAM, ROOT, Found, every_command, group
+from twistedetcd.ctl.commands import HELP, PROGRAM, ROOT, Command, Found, every_command, group
 
 API_VERSION = "3.6"
-COMPLETION = "completion"
-"""The one command that explains itself after a mistake, too: what follows it are shells, not flags."""
 
 
 def usage(found: Found, program: str, is_help: bool) -> str:
     """
-    Describe a command.
+    Return the usage screen of a command.
 
     Args:
-        found: The command.
-        program: What the program is called.
-        is_help: Whether somebody has asked for it: then there is more than after a mistake, where it is what
-            etcdctl 3.6 prints.
+        found: The command and its inherited flags.
+        program: The name that the program was invoked by.
+        is_help: Whether to add the description, examples and flags that are newer than etcdctl 3.6.
     """
     command = found.command
     is_root = command is ROOT
     name = command.name or program
-    sections = {"NAME": [f"{name} - {command.about}"], "USAGE": [_synopsis(found, program)]}
+    synopsis = " ".join(filter(None, (program, command.name, "[flags]", command.words)))
+    sections = {"NAME": [f"{name} - {command.about}"], "USAGE": [synopsis]}
     if is_root:
         from twistedetcd.config import ETCD_VERSION
 
         sections["VERSION"] = [ETCD_VERSION]
     if command.run is None:
         sections["API VERSION"] = [API_VERSION]
-        sections["COMMANDS"] = list(_commands(command.name))
-    if command.description and (is_help or command.name == COMPLETION):
+        sections["COMMANDS"] = [
+            f"{one.name.removeprefix(command.name).strip()}\t{one.about}" for one in _runnable(command)
+        ]
+    if is_help and command.description:
         sections["DESCRIPTION"] = command.description.replace(PROGRAM, program).split("\n")
-    own = (*command.flags, HELP._replace(about=HELP.about.format(name.rpartition(" ")[2])))
+    if is_help and not is_root:
+        sections["EXAMPLES"] = [f"{program} {one.example}" for one in _runnable(command)]
+    own = (*command.flags, HELP)
     sections["OPTIONS"] = _options((*own, *found.inherited) if is_root else own, is_help)
     if not is_root:
         sections["GLOBAL OPTIONS"] = _options(found.inherited, is_help)
@@ -48,22 +50,12 @@ def _written(title: str, lines: Sequence[str]) -> str:
     return columns("\n".join([f"{title}:", *(f"  {line}" for line in lines), ""]))
 
 
-def _synopsis(found: Found, program: str) -> str:
-    command = found.command
-    flags = "" if command.name == COMPLETION else "[flags]"
-    return " ".join(filter(None, (program, command.name, command.words, flags)))
-
-
-def _commands(name: str) -> Iterator[str]:
-    """Those of a group, or all."""
-    if name:
-        for command in sorted(group(name).values()):
-            if command.run is not None:
-                yield f"{command.name.removeprefix(name).strip()}\t{command.about}"
-    else:
-        for command in every_command():
-            if command.run is not None:
-                yield f"{command.name}\t{command.about}"
+def _runnable(command: Command) -> list[Command]:
+    """Return a group's subcommands in alphabetical order, or the command itself if it is not a group."""
+    if command.run is not None:
+        return [command]
+    members = every_command() if command is ROOT else sorted(group(command.name).values())
+    return [one for one in members if one.run is not None]
 
 
 def _options(flags: Sequence[Flag], is_help: bool) -> list[str]:

@@ -1,4 +1,4 @@
-"""``user`` and ``auth``."""
+"""The ``user`` and ``auth`` commands, which manage accounts and authentication."""
 
 from __future__ import annotations
 
@@ -108,46 +108,68 @@ async def _status(ctl: Invocation) -> None:
     ctl.display.show(answer, [f"Authentication Status: {enabled}", f"AuthRevision: {answer.authRevision}"])
 
 
+_INTERACTIVE = Flag("interactive", SWITCH, "true", "Prompt for the password; if false, read a word of stdin")
 COMMANDS = (
-    Command("auth", "<enable or disable>", "Enable or disable authentication"),
-    Command("auth disable", "", "Disables authentication", _disable),
-    Command("auth enable", "", "Enables authentication", _enable),
-    Command("auth status", "", "Returns authentication status", _status),
-    Command("user", "<subcommand>", "User related commands"),
+    Command("auth", "<subcommand>", "Control whether clients must authenticate"),
+    Command(
+        "auth disable",
+        "",
+        "Give all clients full access without credentials",
+        _disable,
+        example="auth disable --user=root",
+    ),
+    Command(
+        "auth enable",
+        "",
+        "Require clients to authenticate",
+        _enable,
+        description="Create the user root first.",
+        example="auth enable",
+    ),
+    Command("auth status", "", "Show whether clients must authenticate", _status, example="auth status"),
+    Command("user", "<subcommand>", "Manage user accounts and their roles"),
     Command(
         "user add",
-        "<user name or user:password> [options]",
-        "Adds a new user",
+        "<user>[:<password>]",
+        "Create a user account with no roles",
         _add,
         (
-            Flag("interactive", SWITCH, "true", "Read password from stdin instead of interactive terminal"),
-            Flag("new-user-password", TEXT, "", "Supply password from the command line flag"),
-            Flag("no-password", SWITCH, "false", "Create a user without password (CN based auth only)"),
+            _INTERACTIVE,
+            Flag("new-user-password", TEXT, "", "Give the new user this password instead of prompting"),
+            Flag("no-password", SWITCH, "false", "Disable password login; use a client certificate instead"),
         ),
+        example="user add alice",
     ),
-    Command("user delete", "<user name>", "Deletes a user", _delete),
+    Command("user delete", "<user>", "Remove a user account", _delete, example="user delete alice"),
     Command(
         "user get",
-        "<user name> [options]",
-        "Gets detailed information of a user",
+        "<user>",
+        "Show a user's roles",
         _get,
-        (Flag("detail", SWITCH, "false", "Show permissions of roles granted to the user"),),
+        (Flag("detail", SWITCH, "false", "Also list the keys that each role can read and write"),),
+        example="user get alice --detail",
     ),
-    Command("user list", "", "Lists all users", _list),
+    Command("user list", "", "Show the name of every user", _list, example="user list"),
     Command(
         "user passwd",
-        "<user name> [options]",
-        "Changes password of user",
+        "<user>",
+        "Set a new password for a user",
         _change_password,
-        (
-            Flag(
-                "interactive",
-                SWITCH,
-                "true",
-                "If true, read password from stdin instead of interactive terminal",
-            ),
-        ),
+        (_INTERACTIVE,),
+        example="user passwd alice",
     ),
-    Command("user grant-role", "<user name> <role name>", "Grants a role to a user", _grant),
-    Command("user revoke-role", "<user name> <role name>", "Revokes a role from a user", _revoke),
+    Command(
+        "user grant-role",
+        "<user> <role>",
+        "Give a user the permissions of a role",
+        _grant,
+        example="user grant-role alice worker",
+    ),
+    Command(
+        "user revoke-role",
+        "<user> <role>",
+        "Withdraw one of a user's roles",
+        _revoke,
+        example="user revoke-role alice worker",
+    ),
 )

@@ -1,4 +1,4 @@
-"""``watch``: the changes of keys as they happen."""
+"""The ``watch`` command, which prints key changes as they happen."""
 
 from __future__ import annotations
 
@@ -32,19 +32,19 @@ from twistedetcd.raft.describe import quoted as quoted_bytes
 WATCH = "/etcdserverpb.Watch/Watch"
 RETRY_SECONDS = 0.5
 EVERY_WATCH = -1
-"""As the id in a response: it is for all watches of the call."""
-WRONG_WORDS = "bad number of arguments"
+"""The watch ID of a response that applies to all watches on the stream."""
+BAD_ARGUMENT_COUNT = "bad number of arguments"
 _FLAGS = (
-    Flag("interactive", SWITCH, "false", "Interactive mode", "i"),
-    Flag("prefix", SWITCH, "false", "Watch on a prefix if prefix is set"),
-    Flag("prev-kv", SWITCH, "false", "get the previous key-value pair before the event happens"),
-    Flag("progress-notify", SWITCH, "false", "get periodic watch progress notification from server"),
-    Flag("rev", INT, "0", "Revision to start watching"),
+    Flag("interactive", SWITCH, "false", "Read watch and progress commands from standard input", "i"),
+    Flag("prefix", SWITCH, "false", "Watch every key that starts with [key]"),
+    Flag("prev-kv", SWITCH, "false", "Also print the value that each change replaced"),
+    Flag("progress-notify", SWITCH, "false", "Print the current revision at intervals while nothing changes"),
+    Flag("rev", INT, "0", "Replay changes from this revision; 0 means only new changes"),
 )
 
 
 class _Watch(NamedTuple):
-    """What is watched, and the program that is run at each change, if any."""
+    """A watch request, and an optional program to run for each event."""
 
     request: WatchCreateRequest
     command: Sequence[str]
@@ -54,39 +54,39 @@ def separated(
     line: Sequence[str], words: Sequence[str], environ: Mapping[str, str]
 ) -> tuple[Sequence[str], Sequence[str]]:
     """
-    Separate the words that name keys from a program behind ``--``.
+    Split the arguments of ``watch`` into the key range and the program after ``--``.
 
     Args:
-        line: What was typed behind ``watch``.
-        words: The same without flags.
-        environ: May name the keys in place of the words.
+        line: All arguments after ``watch``.
+        words: The positional arguments.
+        environ: May supply the range through ``ETCDCTL_WATCH_KEY`` and ``ETCDCTL_WATCH_RANGE_END``.
 
     Raises:
-        CommandError: Both name them, or there is nothing behind ``--``.
+        CommandError: Both the arguments and the environment give a key, or nothing follows ``--``.
     """
     command: Sequence[str] = ()
     if "--" in line:
         command = line[line.index("--") + 1 :]
         if not command:
-            raise bad_arguments(f"{WRONG_WORDS} (found separator --, but no commands)")
+            raise bad_arguments(f"{BAD_ARGUMENT_COUNT} (found separator --, but no commands)")
         words = words[: -len(command)]
     key, end = environ.get("ETCDCTL_WATCH_KEY", ""), environ.get("ETCDCTL_WATCH_RANGE_END", "")
     if key:
         if words:
-            raise bad_arguments(f"{WRONG_WORDS} (found conflicting environment key)")
+            raise bad_arguments(f"{BAD_ARGUMENT_COUNT} (found conflicting environment key)")
         words = [key, end] if end else [key]
     return words, command
 
 
 def watch_request(words: Sequence[str], flags: Mapping[str, Any]) -> WatchCreateRequest:
     """
-    Make a request of words and flags.
+    Build a watch request from the arguments and flags.
 
     Raises:
-        CommandError: They do not go together.
+        CommandError: The key is missing, or a range end is combined with ``--prefix``.
     """
     if not words:
-        raise bad_arguments(WRONG_WORDS)
+        raise bad_arguments(BAD_ARGUMENT_COUNT)
     first = os.fsencode(words[0])
     keys: dict[str, Any] = {"key": first}
     if len(words) == 2:
@@ -103,13 +103,8 @@ def watch_request(words: Sequence[str], flags: Mapping[str, Any]) -> WatchCreate
     )
 
 
-class _Watching:
-    """
-    Any number of watches on one call, which is made again when its connection is lost.
-
-    Args:
-        ctl: The invocation.
-    """
+class _WatchStream:
+    """A stream that multiplexes watches, and resumes them after a lost connection."""
 
     def __init__(self, ctl: Invocation) -> None:
         self._ctl = ctl
@@ -118,13 +113,13 @@ class _Watching:
         self._numbers = count(1)
 
     def add(self, watch: _Watch) -> None:
-        """Begin another watch."""
+        """Start another watch on the stream."""
         number = watch.request.watch_id = next(self._numbers)
         self._watches[number] = watch
         self._send(create_request=watch.request)
 
     def ask_for_progress(self) -> None:
-        """Have the member say up to where it has told everything."""
+        """Request a progress notification: the revision up to which all events have been sent."""
         self._send(progress_request=WatchProgressRequest())
 
     def _send(self, **request: Any) -> None:
@@ -133,13 +128,13 @@ class _Watching:
 
     async def run(self, is_endless: bool = False) -> None:
         """
-        Show what happens, until all watches are over.
+        Print events until all watches have been cancelled.
 
         Args:
-            is_endless: Whether there may be others then.
+            is_endless: Keep running with no watches, because more may be added.
         """
         ctl = self._ctl
-        # Without a leader there is nothing to see: another member may know one.
+        # A member without a leader receives no events, while another member may still have a leader.
         channel = ctl.outside.connect(ctl.settings, await ctl.endpoints(), requires_leader=True)
         while self._watches or is_endless:
             responses: DeferredQueue[Any] = DeferredQueue()
@@ -151,7 +146,7 @@ class _Watching:
                 while (response := await responses.get()) is not None:
                     for number in list(self._watches):
                         if response.watch_id in (number, EVERY_WATCH):
-                            await self._take(response, number, call)
+                            await self._handle_response(response, number, call)
                     if not self._watches and not is_endless:
                         call.ended.cancel()
                         return
@@ -165,7 +160,7 @@ class _Watching:
             if self._watches or is_endless:
                 await ctl.pause(RETRY_SECONDS)
 
-    async def _take(self, response: WatchResponse, number: int, call: IOpenCall) -> None:
+    async def _handle_response(self, response: WatchResponse, number: int, call: IOpenCall) -> None:
         watch = self._watches[number]
         if response.created and not response.canceled:
             watch.request.start_revision = watch.request.start_revision or response.header.revision + 1
@@ -174,7 +169,7 @@ class _Watching:
             del self._watches[number]
             self._ctl.errors.lines([f"watch was canceled ({_reason(response)})"])
             if response.created:
-                response = WatchResponse(canceled=True)  # etcd's client makes one of its own
+                response = WatchResponse(canceled=True)  # etcd's Go client synthesizes this response
         elif response.events:
             watch.request.start_revision = response.events[-1].kv.mod_revision + 1
         else:
@@ -213,7 +208,7 @@ class _Watching:
 
 
 def _reason(response: WatchResponse) -> str:
-    """Why a watch is over."""
+    """Return the error message for a cancelled watch."""
     if response.compact_revision:
         return CompactedError.message
     if not response.cancel_reason:
@@ -230,21 +225,21 @@ async def _watch(ctl: Invocation) -> None:
     if end and not ctl.environ.get("ETCDCTL_WATCH_KEY"):
         reason = f"ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={quoted(end)}"
         raise bad_arguments(reason)
-    watching = _Watching(ctl)
+    stream = _WatchStream(ctl)
     if ctl.flags["interactive"]:
-        running = Deferred.fromCoroutine(watching.run(is_endless=True))
-        reading = Deferred.fromCoroutine(_read(ctl, watching))
+        running = Deferred.fromCoroutine(stream.run(is_endless=True))
+        reading = Deferred.fromCoroutine(_read(ctl, stream))
         running.addErrback(reading.errback)
         await reading
         return
     words, command = separated(ctl.line, ctl.words, ctl.environ)
-    watching.add(_Watch(watch_request(words, ctl.flags), command))
-    await watching.run()
+    stream.add(_Watch(watch_request(words, ctl.flags), command))
+    await stream.run()
     raise CommandError("watch is canceled by the server", INTERRUPTED)
 
 
-async def _read(ctl: Invocation, watching: _Watching) -> None:
-    """Read the lines of the interactive mode, up to the end."""
+async def _read(ctl: Invocation, stream: _WatchStream) -> None:
+    """Execute interactive ``watch`` and ``progress`` commands from stdin until EOF."""
 
     def refuse(reason: str) -> None:
         ctl.errors.lines([f"Invalid command{reason}"])
@@ -255,7 +250,7 @@ async def _read(ctl: Invocation, watching: _Watching) -> None:
         if not words:
             refuse(f": {line} (watch and progress supported)")
         elif words[0] == "progress":
-            watching.ask_for_progress()
+            stream.ask_for_progress()
         elif words[0] != "watch":
             refuse(f" {line} (only support watch)")
         elif len(words) < 2 and not ctl.environ.get("ETCDCTL_WATCH_KEY"):
@@ -269,7 +264,7 @@ async def _read(ctl: Invocation, watching: _Watching) -> None:
             flags["progress-notify"] = ctl.flags["progress-notify"]
             keys, command = separated(words[1:], behind, ctl.environ)
             try:
-                watching.add(_Watch(watch_request(keys, flags), command))
+                stream.add(_Watch(watch_request(keys, flags), command))
             except CommandError as error:
                 refuse(f" {line} ({error})")
     raise CommandError("error reading watch request line: EOF", INVALID_INPUT)
@@ -278,16 +273,16 @@ async def _read(ctl: Invocation, watching: _Watching) -> None:
 COMMANDS = (
     Command(
         "watch",
-        "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
-        "Watches events stream on keys or prefixes",
+        "[key] [range-end] [-- program [argument ...]]",
+        "Print changes to a key, a prefix or a key range as they happen",
         _watch,
         _FLAGS,
-        "A program behind -- is run at each change, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,\n"
-        "ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment.  With -i, lines such as\n"
+        "A program given after -- runs once per event, with the environment variables\n"
+        "ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE.\n"
+        "With --interactive, enter commands such as:\n"
         "\n"
         "  watch jobs/ --prefix -- echo seen\n"
-        "  progress\n"
-        "\n"
-        "are read from the standard input.",
+        "  progress",
+        example="watch jobs/ --prefix",
     ),
 )
