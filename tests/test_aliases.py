@@ -28,7 +28,7 @@ class AliasTests(SynchronousTestCase):
         """Each name leads to our program; one that has none is left out, and told."""
         made, left_out, last = self.alias()
         self.assertEqual(f"{self.path}/etcd -> {self.programs}/twistedetcd", made)
-        self.assertIn("etcdctl is left out: there is no twistedetcdctl", left_out)
+        self.assertIn("etcdctl skipped: twistedetcdctl is not installed", left_out)
         self.assertEqual(f"{self.path}/etcdutl -> {self.programs}/twistedetcdutl", last)
         self.assertEqual(["etcd", "etcdutl"], sorted(os.listdir(self.path)))
         self.assertTrue((self.path / "etcd").samefile(self.programs / "twistedetcd"))

@@ -64,7 +64,7 @@ class MembersTests(SynchronousTestCase):
         """Each comes first in turn; one that was not reached comes last until its rest is over."""
         members = self.members((0, 0), (0, 0), (0, 0))
         self.assertEqual([[0, 1, 2], [1, 2, 0], [2, 0, 1]], [members.in_turn() for _ in range(3)])
-        members._resting[0] = 60.0
+        members._avoid_until[0] = 60.0
         self.assertEqual([1, 2, 0], members.in_turn())
         self.now = 61.0
         members.in_turn()
@@ -75,7 +75,7 @@ class MembersTests(SynchronousTestCase):
         """Those of a higher number are for when nobody else is reached."""
         members = self.members((2, 0), (1, 0), (1, 0))
         self.assertEqual([[1, 2, 0], [1, 2, 0], [2, 1, 0]], [members.in_turn() for _ in range(3)])
-        members._resting |= {1: 60.0, 2: 60.0}
+        members._avoid_until |= {1: 60.0, 2: 60.0}
         self.assertEqual([0, 1, 2], members.in_turn())
 
     def test_weight(self) -> None:

@@ -968,7 +968,7 @@ class RefusalTests(ServiceCase):
 
     def test_unknown_backend(self) -> None:
         """The known ones are listed."""
-        self.assert_refused("there is no backend 'nosql'; there are: .*lmdb, memory", "--backend=nosql")
+        self.assert_refused("unknown backend 'nosql'; available: .*lmdb, memory", "--backend=nosql")
         with self.assertRaises(ConfigError):
             open_backend("nosql", self.directory)
 
@@ -989,8 +989,8 @@ class RefusalTests(ServiceCase):
         backend.close()
         open_backend("memory:", self.directory).close()
         for spec, text in (
-            ("lmdb:size=1", "--backend=lmdb has no option 'size'; there are: map-bytes"),
-            ("memory:map-bytes=1", "--backend=memory has no option 'map-bytes'; there are: none"),
+            ("lmdb:size=1", "--backend=lmdb has no option 'size'; available: map-bytes"),
+            ("memory:map-bytes=1", "--backend=memory has no option 'map-bytes'; available: none"),
             (
                 "lmdb:map-bytes=1k",
                 "--backend=lmdb: map-bytes: must be a number of bytes, at least 1048576, not '1k'",

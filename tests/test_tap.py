@@ -213,7 +213,7 @@ class ProcessTests(TapCase):
             [LogLevel.warn, LogLevel.critical],
             [event["log_level"] for event in events if event["log_namespace"] == "twistedetcd.tap"],
         )
-        self.assertRegex(events[-1]["reason"], "^there is no backend 'nosql'; there are: .*lmdb, memory")
+        self.assertRegex(events[-1]["reason"], "^unknown backend 'nosql'; available: .*lmdb, memory")
         self.assertEqual([], ended)
 
     def test_config_file(self) -> None:

@@ -1,7 +1,7 @@
 """
-``twistedetcd alias DIRECTORY``: etcd's names for our programs, for playbooks and scripts that call them.
+``twistedetcd alias DIRECTORY``: install the programs under etcd's names, for existing playbooks and scripts.
 
-They are symbolic links, so a look at them tells whose they are, and a new release needs no new ones.
+The aliases are symbolic links, so they are easy to identify and remain valid after an upgrade.
 """
 
 from __future__ import annotations
@@ -16,57 +16,57 @@ ALIASES: Mapping[str, str] = {
     "etcdctl": "twistedetcdctl",
     "etcdutl": "twistedetcdutl",
 }
-"""Each name of etcd's with the program of ours that takes its place."""
+"""The twistedetcd program that replaces each etcd program."""
 USAGE = """\
 Usage: twistedetcd alias DIRECTORY
 
-  Put etcd's names for the programs of twistedetcd into a directory that is on the path.
-  What is there under these names is not replaced, unless this command has put it there.
+  Create symbolic links named etcd, etcdctl and etcdutl to the twistedetcd programs.
+  DIRECTORY should be on your PATH. Existing files are never replaced, except links made by this command.
 """
 
 
 def alias(words: Sequence[str], program: str) -> str:
     """
-    Carry the command out.
+    Create the ``etcd``, ``etcdctl`` and ``etcdutl`` symbolic links.
 
     Args:
-        words: What follows ``alias``.
-        program: The path of the program that was called; the others are beside it.
+        words: The command-line arguments after ``alias``.
+        program: The path of the running program; the link targets are in the same directory.
 
     Returns:
-        What was done, and what was left out, a line each.
+        A report with one line per link created or skipped.
 
     Raises:
-        UsageError: It is not called like that.
-        ConfigError: A name is taken, and nothing was done; or the directory cannot be written to.
+        UsageError: The arguments are not exactly one directory.
+        ConfigError: A name is in use (nothing is changed), no target exists, or a link cannot be created.
     """
     if len(words) != 1 or words[0].startswith("-"):
-        raise UsageError("after `alias` comes one directory")
+        raise UsageError("`alias` takes exactly one argument: a directory")
     [directory] = words
     beside = os.path.dirname(os.path.realpath(program))
     found = {name: os.path.join(beside, ours) for name, ours in ALIASES.items()}
     there = {name: path for name, path in found.items() if os.path.exists(path)}
     if not there:
-        raise ConfigError(f"there is no {' or '.join(ALIASES.values())} in {beside}")
+        raise ConfigError(f"cannot find {' or '.join(ALIASES.values())} in {beside}")
     taken = [path for name in there if not _is_free(path := os.path.join(directory, name), ALIASES[name])]
     if taken:
-        raise ConfigError(f"not ours, and not replaced: {', '.join(taken)}")
+        raise ConfigError(f"cannot replace existing files; remove them first: {', '.join(taken)}")
     lines = []
     for name, path in found.items():
         link = os.path.join(directory, name)
         if name not in there:
-            lines.append(f"{link} is left out: there is no {ALIASES[name]}; etcd's own {name} does as well")
+            lines.append(f"{link} skipped: {ALIASES[name]} is not installed; etcd's own {name} also works")
             continue
         try:
             if os.path.islink(link):
                 os.unlink(link)
             os.symlink(path, link)
         except OSError as error:
-            raise ConfigError(f"cannot make {link}: {error.strerror}") from error
+            raise ConfigError(f"cannot create {link}: {error.strerror}") from error
         lines.append(f"{link} -> {path}")
     return "\n".join(lines) + "\n"
 
 
 def _is_free(path: str, ours: str) -> bool:
-    """Whether nothing has a name, or a link to the program of ours that it stands for."""
+    """Return whether a path is unused, or is already a symbolic link to the program named ``ours``."""
     return not os.path.lexists(path) or (os.path.islink(path) and os.path.basename(os.readlink(path)) == ours)

@@ -1,7 +1,7 @@
 """
-``twistedetcd gateway start``: a port whose connections go to the members of a cluster, like etcd's gateway.
+``twistedetcd gateway start``: a TCP proxy that forwards clients to cluster members, like etcd's gateway.
 
-It understands nothing of what it carries, so TLS and tokens are between clients and members.
+The gateway does not inspect traffic, so TLS and authentication are end to end between client and member.
 """
 
 from __future__ import annotations
@@ -38,26 +38,29 @@ DIAL_SECONDS = 5.0
 USAGE = """\
 Usage: twistedetcd gateway start [--flag=value ...]
 
+Run a TCP proxy that forwards each client connection to a reachable cluster member.
+
   --endpoints=HOST:PORT,...
-      the members' ports for clients (default '127.0.0.1:2379')
+      Client addresses of the members. (default '127.0.0.1:2379')
   --listen-addr=HOST:PORT
-      where to listen (default '127.0.0.1:23790')
+      Address on which to accept clients. (default '127.0.0.1:23790')
   --retry-delay=DURATION
-      how long a member that was not reached is left alone (default '1m0s')
+      Time to avoid a member after a failed connection attempt. (default '1m0s')
   --discovery-srv=DOMAIN
-      look the members up at the start, by the SRV records _etcd-client-ssl._tcp.DOMAIN and
-      _etcd-client._tcp.DOMAIN; --endpoints counts only if none of them is of use
+      Find the members at startup in the SRV records _etcd-client-ssl._tcp.DOMAIN and
+      _etcd-client._tcp.DOMAIN. Falls back to --endpoints if no discovered member is usable.
   --discovery-srv-name=NAME
-      look for _etcd-client-ssl-NAME and _etcd-client-NAME
+      Suffix of the SRV service names: _etcd-client-ssl-NAME and _etcd-client-NAME.
   --insecure-discovery
-      take all records; else only those of _etcd-client-ssl whose members are reached at the start
+      Use all SRV records, not only _etcd-client-ssl records of members reachable at startup.
   --trusted-ca-file=FILE
-      and whose certificates for DOMAIN are signed by one of these authorities
+      Use a discovered member only if a CA in this PEM file signed its certificate for DOMAIN.
+      Ignored with --insecure-discovery.
 """
 
 
 class GatewayConfig(NamedTuple):
-    """What the command was told."""
+    """The gateway's parsed command-line flags."""
 
     members: Sequence[Listed]
     listen: tuple[str, int]
@@ -86,18 +89,18 @@ _FLAGS: Mapping[str, tuple[str, Callable[[str], Any]]] = {
     "insecure-discovery": ("false", to_bool),
     "trusted-ca-file": ("", str),
 }
-"""The default of each flag, and what reads its value."""
+"""The default value and the parser of each gateway flag."""
 
 
 def parse_gateway(words: Sequence[str]) -> GatewayConfig:
     """
-    Read what follows ``gateway``.
+    Parse the command-line arguments after ``gateway``.
 
     Raises:
-        UsageError: It is not known, or cannot be read.
+        UsageError: The subcommand or a flag is unknown, or a value is missing or invalid.
     """
     if not words or words[0] != "start":
-        raise UsageError("after `gateway` comes `start`")
+        raise UsageError("missing or unknown subcommand; use `gateway start`")
     values: dict[str, Any] = {name: read(default) for name, (default, read) in _FLAGS.items()}
     rest = list(words[1:])
     while rest:
@@ -129,14 +132,14 @@ def parse_gateway(words: Sequence[str]) -> GatewayConfig:
 
 class Members:
     """
-    Whom to connect a client with.
+    A load balancer that picks a member for each client, by SRV priority and weight or else round-robin.
 
     Args:
-        listed: The members.
-        endpoints: The same, to be connected to.
-        now: The clock.
-        retry_seconds: How long one that was not reached is left alone.
-        draw: As `random.randrange`, for members that have weights.
+        listed: The members' addresses, priorities and weights.
+        endpoints: A client endpoint for each member, in the same order.
+        now: Returns the current time in seconds.
+        retry_seconds: How long to avoid a member after a failed connection attempt.
+        draw: A function like `random.randrange`, used for weighted selection.
     """
 
     _log = Logger()
@@ -154,12 +157,12 @@ class Members:
         self._now = now
         self._retry_seconds = retry_seconds
         self._draw = draw
-        self._resting: dict[int, float] = {}
-        """Until when those are left alone that were not reached, by their places."""
+        self._avoid_until: dict[int, float] = {}
+        """The time until which each unreachable member is avoided, by member index."""
         self._next = 0
 
     def in_turn(self) -> list[int]:
-        """All, the next one first; those that were not reached lately come last."""
+        """Return all member indexes in the order to try them, with recently unreachable members last."""
         count = len(self._listed)
         places = [(self._next + offset) % count for offset in range(count)]
         self._next = (self._next + 1) % count
@@ -169,10 +172,10 @@ class Members:
         return sorted(places, key=lambda place: place != drawn)
 
     def _rank(self, place: int) -> tuple[bool, int]:
-        return self._resting.get(place, 0.0) > self._now(), self._listed[place].priority
+        return self._avoid_until.get(place, 0.0) > self._now(), self._listed[place].priority
 
     def _drawn(self, places: Sequence[int]) -> int:
-        """One of them by their weights; the first if they have none."""
+        """Pick a member at random by SRV weight, or the first if all weights are zero."""
         total = sum(self._listed[place].weight for place in places)
         if total:
             left = self._draw(total)
@@ -184,36 +187,36 @@ class Members:
 
     async def connect(self, factory: Factory) -> Any:
         """
-        Connect with the first that can be reached.
+        Connect to the first reachable member and return the protocol.
 
         Raises:
-            Exception: The last one's; none can be.
+            Exception: The last connection error, if no member is reachable.
         """
         for place in self.in_turn():
             try:
                 return await self._endpoints[place].connect(factory)
             except Exception as error:
-                self._resting[place] = self._now() + self._retry_seconds
+                self._avoid_until[place] = self._now() + self._retry_seconds
                 _, host, port, *_ = self._listed[place]
                 self._log.warn(
-                    "{host}:{port} is not reached: {reason}", host=host, port=port, reason=str(error)
+                    "member {host}:{port} is unreachable: {reason}", host=host, port=port, reason=str(error)
                 )
                 last = error
         raise last
 
 
-class _End(Protocol):
-    """One end of a connection; what comes is written to the other, as fast as that takes it."""
+class _Relay(Protocol):
+    """One side of a proxied connection, which relays data to the other side with backpressure."""
 
-    other: _End | None = None
+    other: _Relay | None = None
     transport: Any
 
     def dataReceived(self, data: bytes) -> None:
-        assert self.other is not None, "nothing is read before"
+        assert self.other is not None, "data arrived before both sides were joined"
         self.other.transport.write(data)
 
-    def join(self, other: _End) -> None:
-        """Carry what comes to another end, and the reverse."""
+    def join(self, other: _Relay) -> None:
+        """Start relaying data in both directions between this connection and ``other``."""
         for one, following in ((self, other), (other, self)):
             one.other = following
             following.transport.registerProducer(one.transport, True)
@@ -227,15 +230,15 @@ class _End(Protocol):
             other.transport.loseConnection()
 
 
-class _Dialed(Factory):
-    """Makes the ends that lead to members."""
+class _RelayFactory(Factory):
+    """The factory for outgoing connections to members."""
 
-    protocol = _End
+    protocol = _Relay
     noisy = False
 
 
 class Forwarding(Factory):
-    """Accepts clients, and gives each a member."""
+    """The server factory that proxies each accepted client to a member."""
 
     noisy = False
 
@@ -246,17 +249,17 @@ class Forwarding(Factory):
         return _Client(self._members)
 
 
-class _Client(_End):
+class _Client(_Relay):
     def __init__(self, members: Members) -> None:
         self._members = members
         self._is_lost = False
 
     def connectionMade(self) -> None:
         self.transport.pauseProducing()
-        joining = Deferred.fromCoroutine(self._members.connect(_Dialed()))
+        joining = Deferred.fromCoroutine(self._members.connect(_RelayFactory()))
         joining.addCallbacks(self._joined, lambda _: self.transport.loseConnection())
 
-    def _joined(self, member: _End) -> None:
+    def _joined(self, member: _Relay) -> None:
         if self._is_lost:
             member.transport.loseConnection()
         else:
@@ -269,35 +272,35 @@ class _Client(_End):
 
 @implementer(IHandshakeListener)
 class _Handshake(Protocol):
-    """Meets a server, and leaves."""
+    """A probe that completes a TLS handshake and then disconnects."""
 
     transport: Any
 
     def __init__(self) -> None:
-        self.met: Deferred[None] = Deferred(lambda _: self.transport.abortConnection())
+        self.completed: Deferred[None] = Deferred(lambda _: self.transport.abortConnection())
 
     def handshakeCompleted(self) -> None:
-        self.met.callback(None)
+        self.completed.callback(None)
         self.transport.abortConnection()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        if not self.met.called:
-            self.met.errback(ConfigError(refusal(reason)))
+        if not self.completed.called:
+            self.completed.errback(ConfigError(refusal(reason)))
 
 
 class GatewayService(Service):
     """
-    A gateway; nothing is opened or looked up before it is started.
+    The gateway as a Twisted service.  It opens no port and makes no DNS query until started.
 
     Args:
-        config: What the command was told.
-        reactor: The reactor.
-        on_fatal: Called when it cannot start, after the log was told why.
-        resolver: Where ``--discovery-srv`` is looked up; the system's name servers if not given.
-        on_ready: Called when it listens.
+        config: The gateway's parsed flags.
+        reactor: The reactor to listen and connect with.
+        on_fatal: Called if startup fails, after the reason has been logged.
+        resolver: The DNS resolver for ``--discovery-srv``; defaults to the system's name servers.
+        on_ready: Called once the gateway is listening.
 
     Attributes:
-        starting: Fires when it listens, or cannot start, or was stopped before that.
+        starting: Fires when startup has succeeded, failed or been cancelled.
     """
 
     _log = Logger()
@@ -323,7 +326,7 @@ class GatewayService(Service):
         self.starting = Deferred.fromCoroutine(self._start()).addErrback(self._not_started)
 
     def stopService(self) -> Deferred[Any]:
-        """Take no more clients.  Fires when the port is closed."""
+        """Stop accepting clients, and return a Deferred that fires when the port is closed."""
         super().stopService()
         self.starting.cancel()
         port, self._port = self._port, None
@@ -334,7 +337,7 @@ class GatewayService(Service):
         listed = await self._discovered() if config.domain else []
         members = listed or config.members
         if config.listen in [(member.host, member.port) for member in members]:
-            raise ConfigError("--listen-addr is a member's own: the gateway would connect to itself")
+            raise ConfigError("--listen-addr must not be an endpoint: the gateway would connect to itself")
         endpoints = [self._endpoint(member) for member in members]
         host, port = config.listen
         listening = TCP6ServerEndpoint if ":" in host else TCP4ServerEndpoint
@@ -350,7 +353,7 @@ class GatewayService(Service):
         return HostnameEndpoint(self._reactor, member.host, member.port, DIAL_SECONDS)
 
     async def _discovered(self) -> list[Listed]:
-        """The members that DNS tells of, as far as they are to be trusted."""
+        """Return the members found in DNS SRV records, skipping any that fail verification."""
         config = self._config
         resolver = self._resolver or system_resolver(self._reactor)
         listed = await discover_members(config.domain, config.service_name, resolver)
@@ -370,19 +373,24 @@ class GatewayService(Service):
                     raise
                 _, host, port, *_ = member
                 reason = str(error)
-                self._log.warn("{host}:{port} is passed over: {reason}", host=host, port=port, reason=reason)
+                self._log.warn(
+                    "discovered member {host}:{port} is skipped: {reason}",
+                    host=host,
+                    port=port,
+                    reason=reason,
+                )
             else:
                 trusted.append(member)
         return trusted
 
     async def _check(self, member: Listed, tls: ClientTLS) -> None:
         """
-        See whether a member is there, and is who it should be.
+        Verify that a discovered member is reachable and presents a trusted certificate.
 
-        Without ``--trusted-ca-file`` etcd's gateway asks for no certificate, and neither does this one.
+        As in etcd's gateway, the certificate is checked only if ``--trusted-ca-file`` is set.
         """
         if member.scheme != "https":
-            raise ConfigError("its record is not of etcd-client-ssl, and there is no --insecure-discovery")
+            raise ConfigError("its SRV record is not etcd-client-ssl; set --insecure-discovery to use it")
         endpoint = self._endpoint(member)
         if not self._config.trusted_ca_file:
             connection: Any = await endpoint.connect(Factory.forProtocol(Protocol))
@@ -390,13 +398,13 @@ class GatewayService(Service):
             return
         secure = SecureEndpoint(tls.creator(self._config.domain), endpoint, self._reactor)
         handshake: Any = await secure.connect(Factory.forProtocol(_Handshake))
-        await handshake.met.addTimeout(DIAL_SECONDS, self._reactor)
+        await handshake.completed.addTimeout(DIAL_SECONDS, self._reactor)
 
     def _not_started(self, failure: Failure) -> None:
         if not self.running:
-            return  # it was stopped
+            return  # stopService cancelled the startup
         if failure.check(ConfigError, CannotListenError):
             self._log.critical("The gateway cannot start: {reason}", reason=failure.getErrorMessage())
         else:
-            self._log.failure("Why the gateway cannot start was not expected", failure)
+            self._log.failure("The gateway cannot start: unexpected error", failure)
         self._on_fatal()

@@ -302,7 +302,10 @@ class EnvironmentTests(RefusalCase):
         """A variable that is no flag's is only mentioned."""
         config = parsed(environment={"ETCD_NONSENSE": "1", "ETCD_VERSION": "3.6", "ETCDCTL_API": "3"})
         self.assertEqual(
-            ("unrecognized environment variable ETCD_NONSENSE", "ETCD_VERSION is ignored: it is a flag only"),
+            (
+                "unrecognized environment variable ETCD_NONSENSE",
+                "ETCD_VERSION is ignored: --version works only on the command line",
+            ),
             config.warnings,
         )
 
@@ -318,7 +321,7 @@ class EnvironmentTests(RefusalCase):
         """What is not supported is refused under the name that the operator used."""
         self.assert_refused(
             [],
-            "ETCD_DISCOVERY_FALLBACK is not supported: only exit is possible, as with etcd 3.6",
+            "ETCD_DISCOVERY_FALLBACK is not supported: the only valid value is exit, as in etcd 3.6",
             environment={"ETCD_DISCOVERY_FALLBACK": "proxy"},
         )
 
@@ -398,7 +401,7 @@ class FileTests(RefusalCase):
         config = parsed(file="nonsense: 1\ncert-file: a\nversion: true\nsnapshot_count: 5\nname: {a: b}")
         self.assertEqual(
             [
-                f"{key} in line {line} of the config file is not known, and ignored{hint}"
+                f"{key} in line {line} of the config file is an unknown key and is ignored{hint}"
                 for line, (key, hint) in enumerate(
                     (
                         ("nonsense", ""),
@@ -439,7 +442,7 @@ class FileTests(RefusalCase):
         self.assert_refused(
             ["--config-file=m.yaml"], "cannot read the config file m.yaml: No such file or directory"
         )
-        self.assert_refused([], "the config file m.yaml must hold keys and values", file="- a")
+        self.assert_refused([], "the config file m.yaml must be a mapping of keys to values", file="- a")
         error = self.assertRaises(ConfigError, parsed, file="a: [")
         self.assertTrue(str(error).startswith("the config file m.yaml is not valid YAML: "), error)
         self.assertNotIn("\n", str(error))
@@ -457,7 +460,7 @@ class KnownTests(RefusalCase):
         """A known flag for what there is not is refused by its name, with what there is instead."""
         for argument, instead in {
             "--discovery=https://discovery.example/1": "use discovery-token and discovery-endpoints",
-            "--discovery-fallback=proxy": "only exit is possible",
+            "--discovery-fallback=proxy": "the only valid value is exit",
             "--memory-mlock": "MemorySwapMax=0",
         }.items():
             error = str(self.assertRaises(ConfigError, parsed, argument))
@@ -473,7 +476,7 @@ class KnownTests(RefusalCase):
             "--experimental-txn-mode-write-with-shared-buffer=false",
             "--backend-bbolt-freelist-type=array",
         ):
-            self.assertIn(" changes nothing: ", parsed(argument).warnings[-1])
+            self.assertIn(" has no effect: ", parsed(argument).warnings[-1])
 
     def test_all_of_a_stage(self) -> None:
         """AllAlpha opens the gates that are not named; what opens none is not there."""
@@ -523,8 +526,8 @@ class KnownTests(RefusalCase):
         self.assertEqual(("LeaseCheckpoint=true", "LeaseCheckpointPersist=true"), config.feature_gates)
         self.assertEqual(
             {
-                f"--{old} is an old name: use feature-gates=LeaseCheckpoint=true",
-                f"--{old}-persist is an old name: use feature-gates=LeaseCheckpointPersist=true",
+                f"--{old} is deprecated: use feature-gates=LeaseCheckpoint=true",
+                f"--{old}-persist is deprecated: use feature-gates=LeaseCheckpointPersist=true",
             },
             set(config.warnings),
         )
@@ -575,7 +578,7 @@ class KnownTests(RefusalCase):
         for text, reason in (
             ("jwt", "needs a sign-method"),
             ("jwt,sign-method=none", "needs a sign-method"),
-            ("jwt,sign-method=ES256,key=a", "there are only sign-method, priv-key, pub-key, ttl"),
+            ("jwt,sign-method=ES256,key=a", "available: sign-method, priv-key, pub-key, ttl"),
             ("jwt,sign-method=ES256,ttl", "needs one value for ttl"),
             ("jwt,sign-method=ES256,ttl=5m,ttl=6m", "needs one value for ttl"),
             ("jwt,sign-method=ES256,ttl=0", "needs a ttl above zero"),
@@ -611,7 +614,7 @@ class KnownTests(RefusalCase):
         config = parsed("--experimental-compaction-batch-limit=7")
         self.assertEqual(7, config.compaction_batch_limit)
         self.assertEqual(
-            ("--experimental-compaction-batch-limit is an old name: use compaction-batch-limit",),
+            ("--experimental-compaction-batch-limit is deprecated: use compaction-batch-limit",),
             config.warnings,
         )
         self.assert_refused(
@@ -622,7 +625,7 @@ class KnownTests(RefusalCase):
 
     def test_help_quotes_defaults(self) -> None:
         """A default cannot be taken for a word of the sentence."""
-        self.assertIn("what this member is called (default 'default')\n", help_text())
+        self.assertIn("Name of this member, unique in the cluster. (default 'default')\n", help_text())
 
     def test_help_names_every_flag(self) -> None:
         """The help text has every flag, except the ignored ones."""
@@ -683,7 +686,7 @@ class ChecksTests(RefusalCase):
         self.assertRaises(UsageError, parsed, "--listen-peer-urls=unix://")
         self.assert_refused(
             ["--listen-peer-urls=unixs:///m", "--peer-auto-tls"],
-            "--listen-peer-urls unixs:///m: members on one machine reach each other by unix://, without TLS",
+            "--listen-peer-urls unixs:///m: TLS over Unix sockets is not supported for peers; use unix://",
         )
         self.assertEqual(
             ("https://a:1",), parsed("--advertise-client-urls=https://a:1").advertise_client_urls
@@ -726,9 +729,7 @@ class ChecksTests(RefusalCase):
             '"initial-cluster", "discovery", "discovery-endpoints" or "discovery-srv"',
         )
         [warning] = parsed("--discovery-srv-name=blue").warnings
-        self.assertEqual(
-            "--discovery-srv-name means nothing without --discovery-srv, and is ignored", warning
-        )
+        self.assertEqual("--discovery-srv-name is ignored because --discovery-srv is not set", warning)
 
     def test_initial_cluster_without_urls(self) -> None:
         """A name without a URL, or with something else, is refused in etcd's words."""

@@ -113,14 +113,14 @@ class DemandsTests(RefusalCase):
         for flag in ("--client-cert-auth", "--client-crl-file=a", "--client-cert-allowed-hostname=a"):
             self.assert_refused(
                 [*CLIENT, *FILES, flag],
-                f"{flag.partition('=')[0]} needs --trusted-ca-file: it says whose certificates count",
+                f"{flag.partition('=')[0]} needs --trusted-ca-file to verify certificates",
             )
             parsed(*CLIENT, *FILES, flag, "--trusted-ca-file=t")
         for name in ("client-cert-auth", "crl-file=a", "cert-allowed-cn=a", "cert-allowed-hostname=a"):
             flag = f"--peer-{name}"
             self.assert_refused(
                 [*PEER, *PEER_FILES, flag],
-                f"{flag.partition('=')[0]} needs --peer-trusted-ca-file: it says whose certificates count",
+                f"{flag.partition('=')[0]} needs --peer-trusted-ca-file to verify certificates",
             )
             parsed(*PEER, *PEER_FILES, flag, "--peer-trusted-ca-file=t")
 
@@ -136,8 +136,8 @@ class DemandsTests(RefusalCase):
         for prefix, listening in {"": CLIENT, "peer-": PEER}.items():
             self.assert_refused(
                 [*listening, f"--{prefix}auto-tls", f"--{prefix}trusted-ca-file=t"],
-                f"--{prefix}trusted-ca-file cannot be obeyed together with --{prefix}auto-tls: "
-                "nobody has signed the certificates that are made",
+                f"--{prefix}trusted-ca-file cannot be combined with --{prefix}auto-tls: "
+                "generated certificates are self-signed; remove one of the flags",
             )
 
 

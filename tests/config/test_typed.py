@@ -39,7 +39,7 @@ class FileTests(RefusalCase):
         """What a file has always meant stays so; that it is not what is written is told."""
         for text, said in {"yes": "true", "010": "8", "0x10": "16", "1_000": "1000", "1.50": "1.5"}.items():
             config, source = parsed(file=f"\nname: {text}"), "name in line 2 of the config file"
-            reason = f"is read as {said}: put {text} in quotes if that is meant"
+            reason = f"is read as {said}: put {text} in quotes to use it literally"
             self.assertEqual((said, (f"{source} {reason}",)), (config.name, config.warnings))
             self.assertEqual(text, self.of(f"name: '{text}'").name)
 
@@ -112,7 +112,7 @@ class FileTests(RefusalCase):
     def test_not_text(self) -> None:
         """Other encodings are refused with the line, or with what to do."""
         for data, reason in {
-            b"name: a\n# caf\xe9\n": "line 2 of the config file m.yaml is not text in UTF-8",
+            b"name: a\n# caf\xe9\n": "line 2 of the config file m.yaml is not valid UTF-8",
             "name: a".encode("utf-16-le"): "the config file m.yaml is not text: save it in UTF-8",
             b"name: a\0": "the config file m.yaml is not text: save it in UTF-8",
         }.items():
@@ -129,14 +129,14 @@ class FileTests(RefusalCase):
             self.assertTrue(
                 error.startswith(f"the config file m.yaml is not valid YAML: line {line}: "), error
             )
-            self.assertEqual("\t" in file, error.endswith(": a tab cannot indent YAML"), error)
+            self.assertEqual("\t" in file, error.endswith(": indent with spaces, not tabs"), error)
 
     def test_several_documents(self) -> None:
         """The first document counts; that another one follows is told, unless it is empty."""
         for file in ("name: a\n---\nname: b", "---\nname: a\n...\nname: b", "name: a\n---\n- x"):
             config = parsed(file=file)
             self.assertEqual("a", config.name)
-            several = "the config file m.yaml has several documents: only the first one counts"
+            several = "the config file m.yaml has several documents: only the first is used"
             self.assertEqual((several,), config.warnings)
         for file in ("name: a\n---\n", "%YAML 1.1\n---\nname: a\n...\n"):
             self.assertEqual("a", self.of(file).name)
@@ -151,7 +151,7 @@ class FileTests(RefusalCase):
         config = parsed(file="name: a\nName: b")
         line = "of the config file"
         self.assertEqual(
-            ("b", (f"Name in line 2 {line} takes the place of name in line 1 {line}",)),
+            ("b", (f"Name in line 2 {line} overrides name in line 1 {line}",)),
             (config.name, config.warnings),
         )
 
@@ -193,7 +193,7 @@ class WordsTests(RefusalCase):
     def test_quotes(self) -> None:
         """Docker passes on the quotes of a variable, which etcd takes for a part of it: that is told."""
         config = parsed(environment={"ETCD_NAME": '"m1"'})
-        told = "the value of ETCD_NAME has quotes, which are part of it: docker keeps them"
+        told = "the value of ETCD_NAME includes literal quotes; Docker does not strip them"
         self.assertEqual(('"m1"', (told,)), (config.name, config.warnings))
 
     def test_alike(self) -> None:

@@ -47,7 +47,7 @@ class GatewayProcessTests(SynchronousTestCase):
         self.assertEqual(["STOPPING=1"], manager.heard())
         said = [json.loads(line)["msg"] for line in server.log.read_text().splitlines()]
         self.assertEqual("ready to proxy client requests", said[0])
-        self.assertRegex(said[1], f"^127.0.0.1:{nobody} is not reached: ")
+        self.assertRegex(said[1], f"^member 127.0.0.1:{nobody} is unreachable: ")
         self.assertEqual(["received signal; shutting down"], said[2:])
 
     def test_refused(self) -> None:

@@ -81,4 +81,4 @@ class PartsTests(ClusterCase):
         members["m2"]._command[:3] = [script("twistedetcd")]
         status, log = self.end_of(members["m2"])
         self.assertEqual(1, status)
-        self.assertIn("there is no applier link 'value-limit'", log)
+        self.assertIn("unknown applier 'value-limit'", log)

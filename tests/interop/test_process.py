@@ -116,7 +116,7 @@ class LifeTests(ProcessCase):
         self.assertEqual(1, process.wait(END_SECONDS_MAX), server.log.read_text())
         server.process = None
         self.assertIn("CannotStartError", server.log.read_text())  # twistd cuts the sentence short
-        self.assertIn("there is no backend 'nosql'", log.read_text())
+        self.assertIn("unknown backend 'nosql'", log.read_text())
         self.assertNotIn("Traceback", log.read_text())
         self.assertFalse(pid_file.exists())
 

@@ -56,9 +56,9 @@ class ChoiceTests(SynchronousTestCase):
     def test_unknown(self) -> None:
         """The names of those that there are are told."""
         error = self.assertRaises(ConfigError, open_transport, config("--peer-transport=pigeon"), None)
-        self.assertIn("there is no peer transport 'pigeon'; there are: none, tcp", str(error))
+        self.assertIn("unknown peer transport 'pigeon'; available: none, tcp", str(error))
         error = self.assertRaises(ConfigError, open_transport, config("--peer-transport=none:a=1"), None)
-        self.assertEqual("--peer-transport=none has no option 'a'; there are: none", str(error))
+        self.assertEqual("--peer-transport=none has no option 'a'; available: none", str(error))
 
 
 class NoPeersTests(SynchronousTestCase):

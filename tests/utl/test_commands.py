@@ -238,7 +238,7 @@ class EngineTests(UtlCase):
             "is of the backend lmdb, not memory", self.refused("convert", data_dir, "--from=memory", "--to=x")
         )
         self.assertIn("is of the backend lmdb already", self.refused("convert", data_dir, "--to=lmdb"))
-        self.assertIn("there is no backend 'x'", self.refused("convert", data_dir, "--to=x"))
+        self.assertIn("unknown backend 'x'", self.refused("convert", data_dir, "--to=x"))
         self.assertIn("keeps nothing", self.refused("convert", data_dir, "--to=memory"))
         for old, new in (("lmdb", "berkeleydb"), ("berkeleydb", "lmdb")):
             self.done("convert", data_dir, f"--from={old}", f"--to={new}")

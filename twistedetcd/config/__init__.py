@@ -1,14 +1,13 @@
 """
-config: a member's configuration, from flags, ``ETCD_*`` variables and a YAML file.
+A member's configuration, read from flags, ``ETCD_*`` environment variables or a YAML file.
 
-``parsing.py`` makes one frozen `Config` of them, and ``file.py`` reads the file; ``flagtable.py`` has the
-flags with their defaults, ``kinds.py`` how their values are written; ``checks.py`` refuses flags that do not
-go together, ``tlschecks.py`` and ``ciphers.py`` those of TLS; ``plugins.py`` finds an engine or another part
-by its name, and ``manual.py`` lists it all.
+- ``parsing`` builds the frozen `Config`; ``file`` reads the configuration file.
+- ``flagtable`` defines the flags and their defaults; ``kinds`` defines the syntax of their values.
+- ``checks``, ``tlschecks`` and ``ciphers`` validate combinations of flags.
+- ``plugins`` looks up plugins by name; ``manual`` generates ``--help`` and ``docs/flags.md``.
 
-Yours to change: how a mistake is worded.
-With care: which exit status a mistake has; scripts look at it.
-Never: the process's own arguments, environment or disk; all three are handed in.
+The caller passes in the arguments, the environment and a file reader; the package never reads the process's
+own.  An error's class determines the exit status, which scripts depend on.
 """
 
 from twistedetcd.config.parsing import (

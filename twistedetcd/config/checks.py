@@ -1,9 +1,8 @@
 """
-Checks flags against each other, and fills in values that follow from others.
+Validation of flag combinations, and defaults that depend on other flags.
 
-Yours to change: add a check.
-With care: the words; those of etcd's own are what operators search for.
-Never: a look at disk, network or clock; values that need one are checked where they are used.
+Messages shared with etcd keep its wording, because operators search for them.  Nothing here uses the disk,
+network or clock; values that need those are validated where they are used.
 """
 
 from __future__ import annotations
@@ -25,20 +24,20 @@ ELECTION_TIMEOUT_MS_MAX = 50_000
 PROGRESS_SECONDS_MIN = 0.1
 REQUEST_BYTES_RECOMMENDED = 10 * 1024 * 1024
 _STREAMS = ("default", "stderr", "stdout")
-"""Values of ``--log-outputs`` that are no files; etcd takes the journal for one here."""
+"""Values of ``--log-outputs`` that are not files.  As in etcd, the journal counts as a file for rotation."""
 BCRYPT_COST_MIN, BCRYPT_COST_MAX = 4, 31
 
 
 def check(fields: dict[str, Any], warnings: list[str]) -> None:
     """
-    Check the fields of a `Config` against each other, and fill in those that follow from others.
+    Validate the fields of a `Config` against each other, and fill in derived values.
 
     Args:
-        fields: By name, as the flags have them; changed in place.
-        warnings: Gets sentences for the log.
+        fields: The parsed values by field name; modified in place.
+        warnings: A list to which warnings for the log are appended.
 
     Raises:
-        ConfigError: The member cannot start like that; the text is one sentence.
+        ConfigError: The configuration is invalid.
     """
     if not fields["name"]:
         raise ConfigError("--name must not be empty")
@@ -55,7 +54,7 @@ def check(fields: dict[str, Any], warnings: list[str]) -> None:
         warnings.append(f"--max-request-bytes is above the {REQUEST_BYTES_RECOMMENDED} that etcd recommends")
     if fields["watch_progress_notify_interval_seconds"] < PROGRESS_SECONDS_MIN:
         fields["watch_progress_notify_interval_seconds"] = PROGRESS_SECONDS_MIN
-        warnings.append("--watch-progress-notify-interval is at least 100ms, and taken as that")
+        warnings.append("--watch-progress-notify-interval is below the minimum; using 100ms")
     if fields["compact_hash_check_time_seconds"] <= 0:
         raise ConfigError("--compact-hash-check-time must be >0 (set to 0s)")
     if not BCRYPT_COST_MIN <= fields["bcrypt_cost"] <= BCRYPT_COST_MAX:
@@ -64,7 +63,7 @@ def check(fields: dict[str, Any], warnings: list[str]) -> None:
     parse_retention(fields["auto_compaction_mode"], fields["auto_compaction_retention"])
     fields["data_dir"] = fields["data_dir"] or f"{fields['name']}.etcd"
     fields["wal_dir"] = fields["wal_dir"] or None
-    fields["initial_cluster"] = MappingProxyType(_founders(fields, warnings))
+    fields["initial_cluster"] = MappingProxyType(_initial_members(fields, warnings))
 
 
 _ORIGIN = re.compile(r"[a-z][a-z0-9+.-]*://[^/\s]+", re.IGNORECASE)
@@ -75,15 +74,15 @@ def _check_logs(fields: Mapping[str, Any]) -> None:
         outputs = fields["log_outputs"]
         files = [output for output in outputs if output not in _STREAMS]
         if len(files) > 1 or (not files and len(outputs) == 1):
-            raise ConfigError("--enable-log-rotation needs one file in --log-outputs, beside any streams")
+            raise ConfigError("--enable-log-rotation requires exactly one file path in --log-outputs")
         try:
             parse_rotation(fields["log_rotation_config_json"])
         except ValueError as error:
             raise ConfigError(f"--log-rotation-config-json: {error}") from error
 
 
-def _founders(fields: Mapping[str, Any], warnings: list[str]) -> Mapping[str, tuple[str, ...]]:
-    """The named founders, or else this member alone; none yet if they are to be discovered."""
+def _initial_members(fields: Mapping[str, Any], warnings: list[str]) -> Mapping[str, tuple[str, ...]]:
+    """Return the initial members: ``--initial-cluster``, none if discovery is used, or just this member."""
     named = _parse_cluster(fields["initial_cluster"])
     token, endpoints = fields["discovery_token"], fields["discovery_endpoints"]
     if sum(map(bool, (named, fields["discovery_srv"], endpoints))) > 1:
@@ -96,7 +95,7 @@ def _founders(fields: Mapping[str, Any], warnings: list[str]) -> Mapping[str, tu
     if fields["discovery_srv"] or token:
         return {}
     if fields["discovery_srv_name"]:
-        warnings.append("--discovery-srv-name means nothing without --discovery-srv, and is ignored")
+        warnings.append("--discovery-srv-name is ignored because --discovery-srv is not set")
     return named or {fields["name"]: tuple(fields["initial_advertise_peer_urls"])}
 
 
@@ -104,9 +103,7 @@ def _check_listen_url(flag: str, url: str) -> None:
     split = urlsplit(url)
     if split.scheme in ("unix", "unixs"):
         if split.scheme == "unixs" and flag == "--listen-peer-urls":
-            raise ConfigError(
-                f"{flag} {url}: members on one machine reach each other by unix://, without TLS"
-            )
+            raise ConfigError(f"{flag} {url}: TLS over Unix sockets is not supported for peers; use unix://")
         return
     try:
         if split.hostname != "localhost":
@@ -131,7 +128,7 @@ def _check_timing(heartbeat_ms: int, election_ms: int) -> None:
 
 
 def _parse_cluster(text: str) -> Mapping[str, tuple[str, ...]]:
-    """``m1=URL,m1=URL,m2=URL``: the URLs of each name, ascending, repeated ones too; names ascending."""
+    """Parse ``m1=URL,m1=URL,m2=URL`` into URLs by member name, both sorted, keeping duplicate URLs."""
     listed: dict[str, list[str]] = {}
     for item in filter(None, map(str.strip, text.split(","))):
         name, _, url = item.partition("=")

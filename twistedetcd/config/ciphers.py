@@ -1,8 +1,7 @@
 """
-ciphers: the cipher suites of TLS 1.2 by the names that etcd takes, in OpenSSL's.
+A mapping from the Go cipher suite names that etcd accepts to OpenSSL names.
 
-Yours to change: add a suite that both Go and OpenSSL know.
-Never: a suite that OpenSSL would not use by itself, such as those with RC4 or 3DES.
+Suites that OpenSSL disables by default, such as RC4 and 3DES, are deliberately absent.
 """
 
 from __future__ import annotations
@@ -24,13 +23,13 @@ CIPHER_SUITES = MappingProxyType(
         for exchange, start in _EXCHANGES.items()
         for cipher, name in _CIPHERS.items()
     }
-    # Go used to have a shorter name for these.
+    # Go also accepts legacy names without the hash suffix.
     | {
         f"TLS_{exchange}_WITH_CHACHA20_POLY1305{end}": f"{_EXCHANGES[exchange]}CHACHA20-POLY1305"
         for exchange in ("ECDHE_ECDSA", "ECDHE_RSA")
         for end in ("", "_SHA256")
     }
-    # Those of TLS 1.3 may be listed, but cannot be chosen.
+    # TLS 1.3 suites are accepted, but are not configurable.
     | dict.fromkeys(("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"), "")
 )
-"""OpenSSL's name of each suite; empty for those that cannot be chosen."""
+"""The OpenSSL name of each suite; empty for TLS 1.3 suites, which are not configurable."""

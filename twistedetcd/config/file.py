@@ -1,8 +1,8 @@
 """
-The configuration file: YAML, or JSON, which is YAML, read as etcd's parser reads it.
+The reader for etcd-compatible configuration files in YAML or JSON.
 
-Values are read as they are written, each by its flag: what a YAML library makes of ``12:30`` or ``010`` is
-seldom what an operator means.  The keys are those of etcd, in capitals or not.
+Each value is parsed from its literal text by its flag's parser, because YAML's interpretation of ``12:30``
+or ``010`` is rarely what the operator meant.  Keys are case-insensitive.
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ _NESTED: Mapping[str, Mapping[str, str]] = {
     "discovery-config.client.auth": {"username": "discovery-user", "password": "discovery-password"},
 }
 _NESTED_NAMES = {f"{section}.{key}": name for section, keys in _NESTED.items() for key, name in keys.items()}
-_PLACES = {name: path for path, name in _NESTED_NAMES.items()}
-"""Where the file has flags that are not at its top."""
+_NESTED_PATHS = {name: path for path, name in _NESTED_NAMES.items()}
+"""The dotted key of each flag that belongs in a nested section of the file."""
 _FLAG_ONLY = {
     "raft-read-timeout",
     "raft-write-timeout",
@@ -57,19 +57,19 @@ FILE_KEYS: Mapping[str, Flag] = MappingProxyType(
     | {path: FLAGS[name] for path, name in _NESTED_NAMES.items()}
     | {"experimental-snapshot-catch-up-entries": FLAGS["experimental-snapshot-catchup-entries"]}
 )
-"""The flag that each key of the configuration file sets; keys inside of keys are joined by dots."""
+"""The flag that each configuration file key sets.  Nested keys are joined with dots."""
 
 ReadFile = Callable[[str], bytes | str | IO[Any]]
-"""Reads a file, or opens it."""
+"""A function that takes a path and returns the file's contents or an open file."""
 
 _LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
-"""The parser of libyaml, which etcd's is made after.  The other one is a little stricter."""
+"""Prefer libyaml, from which etcd's parser derives.  The pure-Python loader is slightly stricter."""
 _BETWEEN_WORDS = re.compile(r"(?<=\S)[ \t]+")
 _PLAIN = (None, "")  # the styles of a scalar without quotes
 
 
 class _Entry(NamedTuple):
-    """One value in the file: its key, with those of the sections around it, its line, and what is there."""
+    """A value in the configuration file, with its dotted key and line number."""
 
     key: str
     line: int
@@ -81,15 +81,15 @@ def read_file_settings(path: str, read_file: ReadFile, warnings: list[str]) -> d
     Read the configuration file.
 
     Args:
-        path: Its path.
-        read_file: Reads it.
-        warnings: Gets a sentence for each line that has no effect, or another one than it seems to have.
+        path: The file's path.
+        read_file: Returns the file's contents, or the open file.
+        warnings: Receives a warning for each line that is ignored or may not mean what it appears to.
 
     Returns:
-        What it sets, by the names of the flags.
+        The settings by flag name.
 
     Raises:
-        ConfigError: It cannot be read, or a value in it is none.
+        ConfigError: The file cannot be read, or contains an invalid value.
     """
     settings: dict[str, Setting] = {}
     for entry in _entries(_load(path, read_file, warnings), ""):
@@ -97,9 +97,9 @@ def read_file_settings(path: str, read_file: ReadFile, warnings: list[str]) -> d
         flag = FILE_KEYS.get(entry.key.lower())
         if flag is None:
             if entry.value.value != "" or entry.key.lower() not in _NESTED:
-                place = _PLACES.get(entry.key.lower())
+                place = _NESTED_PATHS.get(entry.key.lower())
                 hint = f"; did you mean {place}?" if place else did_you_mean(entry.key, FILE_KEYS)
-                warnings.append(f"{source} is not known, and ignored{hint}")
+                warnings.append(f"{source} is an unknown key and is ignored{hint}")
             continue
         try:
             value = _value(flag, entry.value, source, warnings)
@@ -107,33 +107,33 @@ def read_file_settings(path: str, read_file: ReadFile, warnings: list[str]) -> d
             raise ConfigError(f"invalid value for {source}: {error}") from error
         if value is not None:
             if flag.name in settings:
-                warnings.append(f"{source} takes the place of {settings[flag.name].source}")
+                warnings.append(f"{source} overrides {settings[flag.name].source}")
             settings[flag.name] = Setting(flag, value, source)
     return settings
 
 
 def _load(path: str, read_file: ReadFile, warnings: list[str]) -> Any:
-    """The root of the first document; ``None`` if there is none."""
+    """Return the root node of the file's first YAML document, or ``None`` if the file is empty."""
     try:
         content = read_file(path)
         if not isinstance(content, str | bytes):
             with content:
-                content = getattr(content, "buffer", content).read()  # bytes, for the file names its encoding
+                content = getattr(content, "buffer", content).read()  # as bytes, to detect a byte-order mark
     except OSError as error:
         raise ConfigError(f"cannot read the config file {path}: {error.strerror or error}") from error
     text = content if isinstance(content, str) else _decoded(path, content)
     if _LOADER is yaml.SafeLoader:
-        # It takes tabs nowhere, and libyaml takes them between words.
+        # The pure-Python loader rejects tabs between words, which libyaml accepts.
         text = _BETWEEN_WORDS.sub(lambda blanks: " " * len(blanks[0]), text)
     loader = _LOADER(text)
     try:
         root = loader.get_node() if loader.check_node() else None
         if root is not None:
             if not isinstance(root, yaml.MappingNode):
-                raise ConfigError(f"the config file {path} must hold keys and values")
+                raise ConfigError(f"the config file {path} must be a mapping of keys to values")
             _merge(loader, root)
             if _has_more(loader):
-                warnings.append(f"the config file {path} has several documents: only the first one counts")
+                warnings.append(f"the config file {path} has several documents: only the first is used")
         else:
             warnings.append(f"the config file {path} is empty")
     except yaml.YAMLError as error:
@@ -146,7 +146,7 @@ def _load(path: str, read_file: ReadFile, warnings: list[str]) -> Any:
 
 
 def _has_more(loader: Any) -> bool:
-    """Whether something follows the first document; what does not even parse there counts, too."""
+    """Return whether any content, valid YAML or not, follows the first document."""
     try:
         while loader.check_node():
             node = loader.get_node()
@@ -158,32 +158,32 @@ def _has_more(loader: Any) -> bool:
 
 
 def _decoded(path: str, content: bytes) -> str:
-    """The text of a file, in UTF-8, or in UTF-16 with a byte-order mark."""
+    """Decode a file as UTF-8, or as UTF-16 if it starts with that byte-order mark."""
     codec = "utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig"
     try:
         text = content.decode(codec)
     except UnicodeDecodeError as error:
         line = content[: error.start].count(b"\n") + 1
-        raise ConfigError(f"line {line} of the config file {path} is not text in UTF-8") from error
+        raise ConfigError(f"line {line} of the config file {path} is not valid UTF-8") from error
     if "\0" in text:
         raise ConfigError(f"the config file {path} is not text: save it in UTF-8")
     return text
 
 
 def _reason(error: yaml.YAMLError, text: str) -> str:
-    """What is wrong, and in which line, in one line."""
+    """Return a one-line description of a YAML error, with its line number."""
     mark = getattr(error, "problem_mark", None)
     problem = getattr(error, "problem", None)
     if mark is None or problem is None:
         return " ".join(str(error).split())
     line = text.splitlines()[mark.line : mark.line + 1]
     if line and "\t" in line[0][: len(line[0]) - len(line[0].lstrip())]:
-        problem = "a tab cannot indent YAML"
+        problem = "indent with spaces, not tabs"
     return f"line {mark.line + 1}: {problem}"
 
 
 def _merge(loader: Any, node: Any) -> None:
-    """Resolve merge keys (``<<``) here and in all sections."""
+    """Resolve YAML merge keys (``<<``) recursively."""
     loader.flatten_mapping(node)
     for _, value in node.value:
         if isinstance(value, yaml.MappingNode):
@@ -201,10 +201,10 @@ def _entries(node: Any, prefix: str) -> Iterator[_Entry]:
 
 def _value(flag: Flag, node: Any, source: str, warnings: list[str]) -> Value | None:
     """
-    The value of a flag; ``None`` if an empty one leaves it as it is, as templates do.
+    Parse a YAML node as a flag's value.  Return ``None`` for a blank non-string value, as templates produce.
 
     Raises:
-        ValueError: It is none.
+        ValueError: The value is invalid for the flag.
     """
     if isinstance(node, yaml.SequenceNode):
         if not flag.kind.is_list or not all(isinstance(item, yaml.ScalarNode) for item in node.value):
@@ -216,16 +216,16 @@ def _value(flag: Flag, node: Any, source: str, warnings: list[str]) -> Value | N
     if not text.strip():
         return None
     if flag.kind is DURATION and text.lstrip("+-").isdecimal():
-        text += "ns"  # as in etcd, where only these are allowed
+        text += "ns"  # etcd's files give durations only as integer nanoseconds
     return read_value(flag, text)
 
 
 def _text_of(node: Any, source: str, warnings: list[str]) -> str:
     """
-    The text that a value stands for.
+    Return a YAML scalar as the value of a string flag.
 
-    Etcd refuses numbers and words such as ``yes`` where it wants text.  Here they have always been taken, as
-    YAML 1.1 understands them: so they are still, but with a warning when that is not what is written.
+    etcd rejects unquoted numbers and booleans such as ``yes`` here.  For compatibility with earlier releases
+    they are interpreted by YAML 1.1 rules, with a warning if that changes the text.
     """
     text: str = node.value
     if node.style not in _PLAIN or ":" in text:
@@ -235,5 +235,5 @@ def _text_of(node: Any, source: str, warnings: list[str]) -> str:
         return text
     said = str(meant).lower() if isinstance(meant, bool) else str(meant)
     if said != text:
-        warnings.append(f"{source} is read as {said}: put {text} in quotes if that is meant")
+        warnings.append(f"{source} is read as {said}: put {text} in quotes to use it literally")
     return said

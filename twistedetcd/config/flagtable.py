@@ -1,12 +1,9 @@
 """
-Every flag of etcd 3.6, and ours, in one table; a new one goes into ``SUPPORTED``.
+The table of server flags: all of etcd 3.6's, plus twistedetcd's own.
 
-A `Flag` in ``SUPPORTED`` fills a field of `Config`; one in ``_KNOWN`` changes nothing: another value than its
-default is refused with a reason, or taken with a warning.
-
-Yours to change: move a flag to ``SUPPORTED`` once the server obeys it.
-With care: a default; an operator who never set the flag gets it.
-Never: a flag that is accepted and then not obeyed.
+Each `Flag` in ``SUPPORTED`` sets a field of `Config`; new flags go there.  Flags in ``_KNOWN`` exist for
+compatibility: a non-default value is rejected or causes a warning, so that no flag is silently ignored.
+Changing a default affects every deployment that does not set the flag.
 """
 
 from __future__ import annotations
@@ -43,19 +40,19 @@ __all__ += ["parse_duration", "parse_url", "parse_urls"]
 @dataclass(frozen=True, slots=True)
 class Flag:
     """
-    One flag.
+    The definition of a server flag.
 
     Attributes:
-        name: Without dashes.
-        kind: How its value is written.
-        default: As an operator would write it.
-        help: What it does; empty unless supported.
-        zero: The value that a zero, or an empty one, stands for, if not for itself.
-        ignored: Accepted for the sake of old scripts; changes nothing.
-        replaced_by: The flag that this one is an old name of.
-        gate: The feature gate that this switch is an old name of.
-        refusal: Why another value than the default is refused, and what there is instead.
-        note: Why another value than the default changes nothing.
+        name: The name, without leading hyphens.
+        kind: The value type.
+        default: The default value in command-line syntax.
+        help: A self-contained description; empty if the flag is unsupported.
+        zero: The value to substitute when the flag is zero or empty, if any.
+        ignored: Whether the flag is obsolete, and accepted only so that old scripts work.
+        replaced_by: For a deprecated name, the flag that replaces it.
+        gate: For a deprecated boolean flag, the feature gate that replaces it.
+        refusal: Why a non-default value is rejected, and what to use instead.
+        note: Why a non-default value has no effect.
     """
 
     name: str
@@ -71,7 +68,7 @@ class Flag:
 
     @property
     def field(self) -> str:
-        """The field of `Config` that a supported flag fills."""
+        """The name of the `Config` field that this flag sets."""
         return self.name.replace("-", "_") + self.kind.unit
 
     @property
@@ -80,7 +77,7 @@ class Flag:
         return self.meaning(self.kind.parse(self.default))
 
     def meaning(self, value: Value) -> Value:
-        """The value that a given one stands for; see ``zero``."""
+        """Return the effective value, substituting ``zero`` for a zero or empty one."""
         return value if value or self.zero is None else self.kind.parse(self.zero)
 
 
@@ -89,18 +86,18 @@ CLIENT_URL = "http://localhost:2379"
 
 
 def _or_empty(kind: Kind, empty: Value = "") -> Kind:
-    """The same kind, of which an empty text is a value, too."""
+    """Return a variant of a value type that also accepts the empty string."""
     return replace(kind, parse=lambda text: kind.parse(text) if text else empty)
 
 
 LEVELS = _or_empty(one_of("debug", "info", "warn", "error", "dpanic", "panic", "fatal"))
 FORMATS = _or_empty(one_of("json", "console"))
 STATES = one_of("new", "existing")
-PLACES = one_of("auto", "reactor", "thread")
+FSYNC_MODES = one_of("auto", "reactor", "thread")
 URLS_OR_NONE = _or_empty(URLS, ())
 BOOL_OR_UNSET = _or_empty(BOOL)
-"""A switch that is empty, which is neither true nor false, unless it is set."""
-TLS_VERSION = Kind("TEXT", str.upper, is_text=True)  # `tlschecks` knows which there are
+"""A boolean type in which the empty string means "not set"."""
+TLS_VERSION = Kind("TEXT", str.upper, is_text=True)  # validated in `tlschecks`
 SIGNED = replace(INT, is_signed=True)
 
 
@@ -117,212 +114,369 @@ ROTATION = '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "
 SUPPORTED: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
     {
         "Member": (
-            Flag("name", STRING, "default", "what this member is called"),
-            Flag("data-dir", STRING, "", "where its data is kept; NAME.etcd when empty"),
-            Flag("wal-dir", STRING, "", "where its log is kept, when not below data-dir"),
-            Flag("listen-peer-urls", URLS_OR_NONE, PEER_URL, "where other members reach it", zero=PEER_URL),
+            Flag("name", STRING, "default", "Name of this member, unique in the cluster."),
+            Flag("data-dir", STRING, "", "Directory for this member's data; NAME.etcd if empty."),
+            Flag(
+                "wal-dir", STRING, "", "Directory for the write-ahead log (WAL); inside --data-dir if empty."
+            ),
+            Flag(
+                "listen-peer-urls",
+                URLS_OR_NONE,
+                PEER_URL,
+                "URLs on which to accept connections from other members.",
+                zero=PEER_URL,
+            ),
             Flag(
                 "listen-client-urls",
                 URLS_OR_NONE,
                 CLIENT_URL,
-                "where clients reach it, on any free port with port 0; needs advertise-client-urls",
+                "URLs on which to accept clients; port 0 picks a free port. Requires "
+                "--advertise-client-urls.",
                 zero=CLIENT_URL,
             ),
             Flag(
                 "listen-client-http-urls",
                 URLS_OR_NONE,
                 "",
-                "places for pages and JSON; then those of --listen-client-urls are for gRPC alone",
+                "Separate URLs for the JSON API and other HTTP endpoints. If set, --listen-client-urls "
+                "serves only gRPC.",
             ),
-            Flag("socket-reuse-port", BOOL, "false", "share ports with other processes that do so, too"),
-            Flag("enable-grpc-gateway", BOOL, "true", "serve the API as JSON, too, below /v3/"),
-            Flag("heartbeat-interval", MILLISECONDS, "100", "milliseconds between heartbeats"),
             Flag(
-                "election-timeout", MILLISECONDS, "1000", "milliseconds without a leader before an election"
+                "socket-reuse-port", BOOL, "false", "Let other processes bind the same ports (SO_REUSEPORT)."
             ),
-            Flag("initial-election-tick-advance", BOOL, "true", "hardly wait for a leader after a start"),
-            Flag("snapshot-count", UINT, "10000", "entries between two snapshots", zero="10000"),
+            Flag("enable-grpc-gateway", BOOL, "true", "Serve the JSON API over HTTP under /v3/."),
+            Flag("heartbeat-interval", MILLISECONDS, "100", "Milliseconds between the leader's heartbeats."),
+            Flag(
+                "election-timeout",
+                MILLISECONDS,
+                "1000",
+                "Milliseconds a follower waits without hearing from the leader before starting an election.",
+            ),
+            Flag(
+                "initial-election-tick-advance",
+                BOOL,
+                "true",
+                "Shorten the first election timeout after startup, to elect a leader sooner.",
+            ),
+            Flag("snapshot-count", UINT, "10000", "Entries applied between Raft snapshots.", zero="10000"),
             Flag(
                 "snapshot-catchup-entries",
                 UINT,
                 "5000",
-                "applied entries kept in memory for slow members",
+                "Applied entries kept in memory so that slow followers can catch up without a snapshot.",
                 zero="5000",
             ),
-            Flag("max-snapshots", UINT, "5", "snapshot files kept; 0 for all"),
-            Flag("max-wals", UINT, "5", "segments of the log kept; 0 for all"),
-            Flag("max-txn-ops", UINT, "128", "operations allowed in a transaction"),
-            Flag("max-request-bytes", UINT, "1572864", "bytes allowed in a request"),
+            Flag("max-snapshots", UINT, "5", "Number of Raft snapshot files to keep; 0 keeps all."),
+            Flag("max-wals", UINT, "5", "Number of WAL segment files to keep; 0 keeps all."),
+            Flag("max-txn-ops", UINT, "128", "Limit on the number of operations in one transaction."),
+            Flag("max-request-bytes", UINT, "1572864", "Size limit of one client request, in bytes."),
             Flag(
-                "max-concurrent-streams", UINT32, "0", "calls open at once on a connection", zero="4294967295"
+                "max-concurrent-streams",
+                UINT32,
+                "0",
+                "Limit on concurrent RPCs per client connection.",
+                zero="4294967295",
             ),
             Flag(
                 "grpc-keepalive-min-time",
                 DURATION,
                 "5s",
-                "a client that pings more often is hung up on",
+                "Shortest allowed interval between client pings; clients that ping faster are disconnected.",
                 zero="5m",
             ),
-            Flag("grpc-keepalive-interval", DURATION, "2h", "ping a client silent for so long", zero="2h"),
-            Flag("grpc-keepalive-timeout", DURATION, "20s", "and hang up if it stays silent", zero="20s"),
+            Flag(
+                "grpc-keepalive-interval",
+                DURATION,
+                "2h",
+                "Idle time after which the server pings a client.",
+                zero="2h",
+            ),
+            Flag(
+                "grpc-keepalive-timeout",
+                DURATION,
+                "20s",
+                "Time to wait for a keepalive reply before closing a client connection.",
+                zero="20s",
+            ),
             Flag(
                 "watch-progress-notify-interval",
                 DURATION,
                 "0",
-                "how often quiet watches that ask for it are told the revision",
+                "Interval between progress notifications to idle watches that request them.",
                 zero="10m",
             ),
-            Flag("backend-batch-interval", DURATION, "0", "longest time between two commits", zero="100ms"),
-            Flag("backend-batch-limit", INT, "0", "most operations between two commits", zero="10000"),
-            Flag("max-learners", INT, "1", "learners allowed in the cluster; the same on all members"),
+            Flag(
+                "backend-batch-interval",
+                DURATION,
+                "0",
+                "Longest time that writes are batched before a backend commit.",
+                zero="100ms",
+            ),
+            Flag("backend-batch-limit", INT, "0", "Operations batched per backend commit.", zero="10000"),
+            Flag("max-learners", INT, "1", "Limit on learners in the cluster; use one value on all members."),
             Flag(
                 "raft-read-timeout",
                 DURATION,
                 "5s",
-                "hang up on a member silent for so long",
+                "Time after which a silent peer connection is closed. The lower of this and "
+                "--raft-write-timeout applies, but at least 5s.",
                 zero="5s",
             ),
-            Flag("raft-write-timeout", DURATION, "5s", "and on one that takes nothing so long", zero="5s"),
+            Flag(
+                "raft-write-timeout",
+                DURATION,
+                "5s",
+                "Time after which a stalled peer connection is closed. The lower of this and "
+                "--raft-read-timeout applies, but at least 5s.",
+                zero="5s",
+            ),
         ),
         "Clustering": (
             Flag(
                 "initial-advertise-peer-urls",
                 URLS_OR_NONE,
                 PEER_URL,
-                "where other members are told to reach it",
+                "URLs that other members use to reach this member.",
                 zero=PEER_URL,
             ),
             Flag(
                 "advertise-client-urls",
                 URLS_OR_NONE,
                 CLIENT_URL,
-                "where clients are told to reach it",
+                "URLs that clients use to reach this member, as published in the member list.",
                 zero=CLIENT_URL,
             ),
-            Flag("initial-cluster", STRING, "", "NAME=URL of every member, several URLs one by one"),
-            Flag("discovery-srv", STRING, "", "domain whose SRV records name every member"),
-            Flag("discovery-srv-name", STRING, "", "further word in the names of those records"),
-            Flag("discovery-token", STRING, "", "names a cluster whose founders find each other in an etcd"),
-            Flag("discovery-endpoints", LIST, "", "that etcd's HOST:PORT or URL, several of its members'"),
-            Flag("discovery-dial-timeout", DURATION, "2s", "how long to wait for a connection to it"),
-            Flag("discovery-request-timeout", DURATION, "5s", "how long to wait for each answer of it"),
-            Flag("discovery-keepalive-time", DURATION, "2s", "ping it when it is silent for so long"),
-            Flag("discovery-keepalive-timeout", DURATION, "6s", "and try another of its members if that is"),
-            Flag("discovery-insecure-transport", BOOL, "true", "speak to it without TLS"),
-            Flag("discovery-insecure-skip-tls-verify", BOOL, "false", "take any certificate that it shows"),
-            Flag("discovery-cert", STRING, "", "certificate shown to it, a PEM file"),
-            Flag("discovery-key", STRING, "", "its key"),
-            Flag("discovery-cacert", STRING, "", "who must have signed its certificate"),
-            Flag("discovery-user", STRING, "", "NAME or NAME:PASSWORD to log in to it with"),
-            Flag("discovery-password", STRING, "", "the password, when not there"),
-            Flag("initial-cluster-state", STATES, "new", "start a cluster, or join one; means nothing later"),
-            Flag("initial-cluster-token", STRING, "etcd-cluster", "keeps the ids of like clusters apart"),
             Flag(
-                "strict-reconfig-check", BOOL, "true", "refuse changes of members that could cost the quorum"
+                "initial-cluster",
+                STRING,
+                "",
+                "Initial members as comma-separated NAME=PEER_URL pairs; repeat a name to give it more URLs.",
             ),
-            Flag("pre-vote", BOOL, "true", "ask whether an election could be won before calling it"),
+            Flag("discovery-srv", STRING, "", "Domain whose DNS SRV records list the initial members."),
+            Flag("discovery-srv-name", STRING, "", "Suffix of the SRV service names for --discovery-srv."),
+            Flag(
+                "discovery-token",
+                STRING,
+                "",
+                "Token under which the initial members register with the discovery service.",
+            ),
+            Flag(
+                "discovery-endpoints",
+                LIST,
+                "",
+                "Addresses (HOST:PORT or URL) of the etcd cluster that acts as the discovery service.",
+            ),
+            Flag(
+                "discovery-dial-timeout", DURATION, "2s", "Time to wait for a discovery service connection."
+            ),
+            Flag(
+                "discovery-request-timeout", DURATION, "5s", "Time to wait for a discovery service response."
+            ),
+            Flag(
+                "discovery-keepalive-time", DURATION, "2s", "Idle time before pinging the discovery service."
+            ),
+            Flag(
+                "discovery-keepalive-timeout",
+                DURATION,
+                "6s",
+                "Time to wait for a keepalive reply before trying another discovery endpoint.",
+            ),
+            Flag(
+                "discovery-insecure-transport",
+                BOOL,
+                "true",
+                "Connect to the discovery service in plaintext, unless a discovery TLS flag is set.",
+            ),
+            Flag(
+                "discovery-insecure-skip-tls-verify",
+                BOOL,
+                "false",
+                "Do not verify the discovery service's TLS certificate.",
+            ),
+            Flag("discovery-cert", STRING, "", "Client certificate (PEM file) for the discovery service."),
+            Flag("discovery-key", STRING, "", "Private key (PEM file) for --discovery-cert."),
+            Flag("discovery-cacert", STRING, "", "CA bundle (PEM file) for verifying the discovery service."),
+            Flag("discovery-user", STRING, "", "Discovery service credentials, as NAME or NAME:PASSWORD."),
+            Flag("discovery-password", STRING, "", "Password, if not included in --discovery-user."),
+            Flag(
+                "initial-cluster-state",
+                STATES,
+                "new",
+                "Whether to bootstrap a new cluster or join an existing one; ignored once the member has "
+                "data.",
+            ),
+            Flag(
+                "initial-cluster-token",
+                STRING,
+                "etcd-cluster",
+                "Token mixed into cluster and member IDs at bootstrap; use a different one for each cluster.",
+            ),
+            Flag("strict-reconfig-check", BOOL, "true", "Reject membership changes that risk losing quorum."),
+            Flag(
+                "pre-vote",
+                BOOL,
+                "true",
+                "Use Raft pre-vote, so that a rejoining member does not force an election it cannot win.",
+            ),
             Flag(
                 "downgrade-check-time",
                 DURATION,
                 "5s",
-                "how often to see if a downgrade is over; 0 for never",
+                "Interval between checks for whether a downgrade has finished; 0 disables them.",
             ),
         ),
         "Security": (
-            Flag("cert-file", STRING, "", "certificate shown to clients, a PEM file"),
-            Flag("key-file", STRING, "", "its key"),
-            Flag("client-cert-file", STRING, "", "certificate shown when calling oneself, if not that"),
-            Flag("client-key-file", STRING, "", "its key"),
-            Flag("client-cert-auth", BOOL, "false", "demand a certificate of clients"),
-            Flag("client-crl-file", STRING, "", "list of clients' certificates that are revoked"),
-            Flag("client-cert-allowed-hostname", LIST, "", "hosts that clients' certificates may be for"),
-            Flag("trusted-ca-file", STRING, "", "who must have signed clients' certificates"),
-            Flag("cors", LIST, "*", "origins whose web pages may use the API, such as https://host:443"),
-            Flag("host-whitelist", LIST, "*", "names that a member may be called by without TLS"),
-            Flag("auto-tls", BOOL, "false", "make a certificate to be shown to clients"),
-            Flag("peer-cert-file", STRING, "", "certificate shown to other members, a PEM file"),
-            Flag("peer-key-file", STRING, "", "its key"),
-            Flag("peer-client-cert-file", STRING, "", "certificate shown when calling them, if not that"),
-            Flag("peer-client-key-file", STRING, "", "its key"),
-            Flag("peer-client-cert-auth", BOOL, "false", "demand a certificate of other members"),
-            Flag("peer-crl-file", STRING, "", "list of members' certificates that are revoked"),
-            Flag("peer-cert-allowed-cn", LIST, "", "common names that members' certificates may have"),
-            Flag("peer-cert-allowed-hostname", LIST, "", "hosts that members' certificates may be for"),
-            Flag("peer-trusted-ca-file", STRING, "", "who must have signed members' certificates"),
-            Flag("peer-auto-tls", BOOL, "false", "make a certificate to be shown to other members"),
-            Flag("peer-skip-client-san-verification", BOOL_OR_UNSET, "", "let members dial from any address"),
-            Flag("self-signed-cert-validity", UINT, "1", "years that certificates made here are valid"),
-            Flag("cipher-suites", LIST, "", "cipher suites of TLS 1.2, by their names in Go"),
-            Flag("tls-min-version", TLS_VERSION, "TLS1.2", "oldest version spoken: TLS1.2 or TLS1.3"),
-            Flag("tls-max-version", TLS_VERSION, "", "newest version spoken, when not the newest there is"),
+            Flag("cert-file", STRING, "", "TLS certificate (PEM file) presented to clients."),
+            Flag("key-file", STRING, "", "Private key (PEM file) for --cert-file."),
+            Flag(
+                "client-cert-file",
+                STRING,
+                "",
+                "Certificate that etcd presents to its own client port. Accepted for compatibility: "
+                "twistedetcd makes no such connections.",
+            ),
+            Flag("client-key-file", STRING, "", "Private key (PEM file) for --client-cert-file."),
+            Flag(
+                "client-cert-auth",
+                BOOL,
+                "false",
+                "Require clients to present a certificate signed by --trusted-ca-file (mutual TLS).",
+            ),
+            Flag("client-crl-file", STRING, "", "Revocation list (CRL file) for client certificates."),
+            Flag(
+                "client-cert-allowed-hostname",
+                LIST,
+                "",
+                "Accept only client certificates that are valid for one of these hostnames.",
+            ),
+            Flag("trusted-ca-file", STRING, "", "CA bundle (PEM file) for verifying client certificates."),
+            Flag(
+                "cors",
+                LIST,
+                "*",
+                "Origins allowed to call the API from a browser (CORS), such as https://host:443.",
+            ),
+            Flag("host-whitelist", LIST, "*", "Host header values accepted in HTTP requests without TLS."),
+            Flag("auto-tls", BOOL, "false", "Generate a self-signed certificate for client connections."),
+            Flag("peer-cert-file", STRING, "", "TLS certificate (PEM file) presented to other members."),
+            Flag("peer-key-file", STRING, "", "Private key (PEM file) for --peer-cert-file."),
+            Flag(
+                "peer-client-cert-file",
+                STRING,
+                "",
+                "Certificate (PEM file) for outgoing peer connections; --peer-cert-file if empty.",
+            ),
+            Flag("peer-client-key-file", STRING, "", "Private key (PEM file) for --peer-client-cert-file."),
+            Flag(
+                "peer-client-cert-auth",
+                BOOL,
+                "false",
+                "Require peers to present a certificate signed by --peer-trusted-ca-file (mutual TLS).",
+            ),
+            Flag("peer-crl-file", STRING, "", "Revocation list (CRL file) for peer certificates."),
+            Flag("peer-cert-allowed-cn", LIST, "", "Accept only peer certificates with these common names."),
+            Flag(
+                "peer-cert-allowed-hostname",
+                LIST,
+                "",
+                "Accept only peer certificates that are valid for one of these hostnames.",
+            ),
+            Flag("peer-trusted-ca-file", STRING, "", "CA bundle (PEM file) for verifying peer certificates."),
+            Flag("peer-auto-tls", BOOL, "false", "Generate a self-signed certificate for peer connections."),
+            Flag(
+                "peer-skip-client-san-verification",
+                BOOL_OR_UNSET,
+                "",
+                "Accept peers whose source address does not match their certificate's subject alternative "
+                "names (SANs).",
+            ),
+            Flag("self-signed-cert-validity", UINT, "1", "Lifetime of generated certificates, in years."),
+            Flag("cipher-suites", LIST, "", "Allowed TLS 1.2 cipher suites, by their Go (IANA) names."),
+            Flag("tls-min-version", TLS_VERSION, "TLS1.2", "Oldest TLS version allowed: TLS1.2 or TLS1.3."),
+            Flag("tls-max-version", TLS_VERSION, "", "Newest TLS version allowed; no limit if empty."),
         ),
         "Auth": (
             Flag(
                 "auth-token",
                 AUTH_TOKEN,
                 "simple",
-                "what users log in for; or jwt,sign-method=...,priv-key=...,pub-key=...,ttl=5m",
+                "Type of authentication token: simple, or "
+                "jwt,sign-method=ALGORITHM,priv-key=FILE,pub-key=FILE,ttl=5m.",
                 zero="simple",
             ),
-            Flag(
-                "auth-token-ttl", UINT, "300", "seconds that a simple token lasts when not used", zero="300"
-            ),
-            Flag("bcrypt-cost", UINT, "10", "how much work it is to check a password, 4 to 31"),
-            Flag("user-requests-per-second", UINT, "0", "calls that each user may make; 0 for any number"),
-            Flag(
-                "audit-log", STRING, "", "a file that gets a line for each call, who made it and about what"
-            ),
+            Flag("auth-token-ttl", UINT, "300", "Seconds until an unused simple token expires.", zero="300"),
+            Flag("bcrypt-cost", UINT, "10", "Work factor for hashing passwords with bcrypt, 4 to 31."),
+            Flag("user-requests-per-second", UINT, "0", "Per-user rate limit on this member; 0 disables it."),
+            Flag("audit-log", STRING, "", "File that records each RPC's user, method, keys and result."),
         ),
         "Profiling and monitoring": (
             Flag(
                 "listen-metrics-urls",
                 URLS_OR_NONE,
                 "",
-                "more places for /metrics and probes, without the store",
+                "Additional URLs that serve /metrics and health probes, but not the key-value API.",
             ),
-            Flag("metrics", STRING, "basic", "or extensive: also how long each kind of call takes"),
+            Flag("metrics", STRING, "basic", "Metrics detail: basic, or extensive to add RPC latencies."),
+            Flag("enable-pprof", BOOL, "false", "Serve plain-text profiling data under /debug/pprof/."),
             Flag(
-                "enable-pprof", BOOL, "false", "tell below /debug/pprof/ what the process does, in plain text"
+                "warning-apply-duration",
+                DURATION,
+                "100ms",
+                "Log a warning for requests that take longer than this to apply.",
             ),
-            Flag("warning-apply-duration", DURATION, "100ms", "log requests that take longer to carry out"),
             Flag(
                 "warning-unary-request-duration",
                 DURATION,
                 "0",
-                "and those answered later than that after they came",
+                "Log a warning for unary RPCs whose total latency exceeds this.",
                 zero="300ms",
             ),
         ),
         "Logging": (
-            Flag("log-level", LEVELS, "info", "the least of what is logged", zero="info"),
-            Flag("log-format", FORMATS, "json", "how a line is written", zero="json"),
+            Flag("log-level", LEVELS, "info", "Lowest severity of messages to log.", zero="info"),
+            Flag("log-format", FORMATS, "json", "Format of log lines: json or console.", zero="json"),
             Flag(
                 "log-outputs",
                 LIST,
                 "default",
-                "default, stderr or systemd/journal, which are the same; stdout, files, or several of them",
+                "Log destinations: stderr, stdout or file paths. Both default and systemd/journal mean "
+                "stderr.",
                 zero="default",
             ),
-            Flag("enable-log-rotation", BOOL, "false", "begin a long log file anew; only for one file"),
-            Flag("log-rotation-config-json", STRING, ROTATION, "how long, and what stays"),
+            Flag(
+                "enable-log-rotation",
+                BOOL,
+                "false",
+                "Rotate the log file by size. Requires exactly one file in --log-outputs.",
+            ),
+            Flag(
+                "log-rotation-config-json",
+                STRING,
+                ROTATION,
+                "Log rotation settings as JSON: maxsize is in megabytes, maxage in days, maxbackups in "
+                "files.",
+            ),
         ),
         "Distributed tracing": (
             Flag(
                 "enable-distributed-tracing",
                 BOOL,
                 "false",
-                "send spans of calls to an OpenTelemetry collector",
+                "Export RPC traces to an OpenTelemetry collector.",
             ),
             Flag(
-                "distributed-tracing-address", STRING, "localhost:4317", "its HOST:PORT, for OTLP over gRPC"
+                "distributed-tracing-address",
+                STRING,
+                "localhost:4317",
+                "HOST:PORT of the OpenTelemetry collector (OTLP over gRPC).",
             ),
-            Flag("distributed-tracing-service-name", STRING, "etcd", "what the spans say they are from"),
-            Flag("distributed-tracing-instance-id", STRING, "", "and from which member; unique, if given"),
+            Flag("distributed-tracing-service-name", STRING, "etcd", "Service name reported in traces."),
+            Flag("distributed-tracing-instance-id", STRING, "", "Unique ID of this member in traces."),
             Flag(
                 "distributed-tracing-sampling-rate",
                 INT,
                 "0",
-                "calls traced of a million; besides, those that their client traces",
+                "RPCs traced per million, in addition to those that the client already traces.",
             ),
         ),
         "Storage": (
@@ -330,54 +484,58 @@ SUPPORTED: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "quota-backend-bytes",
                 SIGNED,
                 "0",
-                "how large the store may be; 0 for 2 GiB, below 0 for any size",
+                "Database size at which the NOSPACE alarm is raised; 0 means 2 GiB, negative means no limit.",
             ),
             Flag(
-                "quota-auto-disarm", BOOL, "false", "end the alarm NOSPACE once a tenth of the quota is free"
+                "quota-auto-disarm", BOOL, "false", "Clear the NOSPACE alarm once 10% of the quota is free."
             ),
             Flag(
-                "corrupt-check-time", DURATION, "0", "how often the leader compares the stores; 0 for never"
+                "corrupt-check-time",
+                DURATION,
+                "0",
+                "Interval at which the leader compares members' hashes to detect corruption; 0 disables it.",
             ),
             Flag(
                 "compact-hash-check-time",
                 DURATION,
                 "1m",
-                "how often it compares them as last compacted, with the gate CompactHashCheck",
+                "Interval at which the leader compares members' hashes from the last compaction. Requires "
+                "the CompactHashCheck feature gate.",
             ),
-            Flag("backend", STRING, "lmdb", "the storage engine"),
-            Flag("wal", STRING, "segments", "the kind of log"),
-            Flag("applier", STRING, "", "further links that requests go through when they are applied"),
+            Flag("backend", STRING, "lmdb", "Storage backend plugin, as NAME or NAME:OPTION=VALUE."),
+            Flag("wal", STRING, "segments", "Write-ahead log plugin, as NAME or NAME:OPTION=VALUE."),
+            Flag("applier", STRING, "", "Space-separated plugins that intercept requests being applied."),
             Flag(
                 "bootstrap-defrag-threshold-megabytes",
                 UINT,
                 "0",
-                "defragment before the start if that frees so much; 0 for never",
+                "Defragment at startup if that frees at least this many megabytes; 0 disables it.",
             ),
+            Flag("peer-transport", STRING, "tcp", "Plugin that carries traffic between members."),
             Flag(
-                "peer-transport",
-                STRING,
-                "tcp",
-                "the way to the other members",
+                "fsync-in",
+                FSYNC_MODES,
+                "auto",
+                "Thread that fsyncs the WAL: reactor, thread, or auto (chosen from measured latency).",
             ),
-            Flag("fsync-in", PLACES, "auto", "where the log waits for the disk"),
             Flag(
                 "auto-compaction-retention",
                 STRING,
                 "0",
-                "what the leader leaves when it compacts by itself, such as 8h; 0 for never",
+                "History that automatic compaction keeps: a duration such as 8h, or a number of revisions "
+                "(see --auto-compaction-mode); 0 disables it.",
                 zero="0",
             ),
             Flag(
                 "auto-compaction-mode",
                 one_of("periodic", "revision"),
                 "periodic",
-                "whether that is a time, in hours if it has no unit, or a number of revisions",
+                "Meaning of --auto-compaction-retention: periodic (a duration, in hours if it has no unit) "
+                "or revision (a number of revisions).",
             ),
+            Flag("compaction-batch-limit", INT, "0", "Revisions deleted per compaction batch.", zero="1000"),
             Flag(
-                "compaction-batch-limit", INT, "0", "revisions that a compaction removes at once", zero="1000"
-            ),
-            Flag(
-                "compaction-sleep-interval", DURATION, "0", "a compaction's rest between batches", zero="10ms"
+                "compaction-sleep-interval", DURATION, "0", "Pause between compaction batches.", zero="10ms"
             ),
         ),
         "Features": (
@@ -385,28 +543,37 @@ SUPPORTED: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "feature-gates",
                 GATES,
                 "",
-                "features that are off unless named: CompactHashCheck, InitialCorruptCheck, LeaseCheckpoint, "
-                "SetMemberLocalAddr",
+                "Optional features, as NAME=true pairs: CompactHashCheck, InitialCorruptCheck, "
+                "LeaseCheckpoint, SetMemberLocalAddr.",
             ),
         ),
         "Unsafe features": (
             Flag(
-                "force-new-cluster", BOOL, "false", "unsafe: drop all other members; for when they are lost"
+                "force-new-cluster",
+                BOOL,
+                "false",
+                "Remove all other members and restart as a single-member cluster. Only for disaster recovery "
+                "after quorum is permanently lost.",
             ),
-            Flag("unsafe-no-fsync", BOOL, "false", "never wait for the disk: a crash may lose data"),
+            Flag("unsafe-no-fsync", BOOL, "false", "Never fsync. A crash can lose acknowledged writes."),
         ),
     }
 )
-"""The flags that fill a field of `Config`, by their heading in the help text."""
+"""The flags that set a field of `Config`, grouped by their heading in the help text."""
 
 SPECIAL = (
-    Flag("config-file", STRING, "", "read all of this from a YAML file; nothing else counts then"),
-    Flag("logger", STRING, "zap", "zap only; for the sake of etcd's scripts"),
-    Flag("socket-reuse-address", BOOL, "false", "take ports that were in use a moment ago; always done"),
-    Flag("version", BOOL, "false", "print the version, and end"),
-    Flag("list-plugins", BOOL, "false", "print the names of all engines, logs and other parts, and end"),
+    Flag(
+        "config-file",
+        STRING,
+        "",
+        "YAML configuration file. If set, other flags and environment variables are ignored.",
+    ),
+    Flag("logger", STRING, "zap", "Logging library; accepted for etcd compatibility, and must be zap."),
+    Flag("socket-reuse-address", BOOL, "false", "Accepted for compatibility; SO_REUSEADDR is always set."),
+    Flag("version", BOOL, "false", "Print version information and exit."),
+    Flag("list-plugins", BOOL, "false", "Print the installed plugins and their options, and exit."),
 )
-"""The flags that are obeyed, but fill no field."""
+"""The supported flags that have no `Config` field."""
 
 
 _KNOWN = (
@@ -415,15 +582,16 @@ _KNOWN = (
         STRING,
         refusal="etcd 3.6 has no v2 discovery; use discovery-token and discovery-endpoints",
     ),
+    Flag("discovery-proxy", STRING, refusal="it applies only to v2 discovery; remove the flag"),
+    Flag("discovery-fallback", STRING, "exit", refusal="the only valid value is exit, as in etcd 3.6"),
     Flag(
-        "discovery-proxy", STRING, refusal="it was for v2 discovery; discovery-endpoints are dialed directly"
+        "memory-mlock",
+        BOOL,
+        "false",
+        refusal="disable swap for the service instead (systemd: MemorySwapMax=0)",
     ),
-    Flag("discovery-fallback", STRING, "exit", refusal="only exit is possible, as with etcd 3.6"),
-    Flag(
-        "memory-mlock", BOOL, "false", refusal="forbid swapping to the whole service, as MemorySwapMax=0 does"
-    ),
-    Flag("backend-bbolt-freelist-type", STRING, "map", zero="map", note="the engine is not bbolt"),
-    # Old switches of feature gates.
+    Flag("backend-bbolt-freelist-type", STRING, "map", zero="map", note="the backend is not bbolt"),
+    # Deprecated flags that were replaced by feature gates.
     Flag("experimental-stop-grpc-service-on-defrag", BOOL, "false", gate="StopGRPCServiceOnDefrag"),
     Flag("experimental-initial-corrupt-check", BOOL, "false", gate="InitialCorruptCheck"),
     Flag("experimental-compact-hash-check-enabled", BOOL, "false", gate="CompactHashCheck"),
@@ -462,4 +630,4 @@ def _table() -> Mapping[str, Flag]:
 
 
 FLAGS = _table()
-"""Every flag that etcd 3.6 knows, and ours, by name."""
+"""Every recognized server flag, by name."""

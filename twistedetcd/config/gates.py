@@ -1,4 +1,4 @@
-"""Feature gates: etcd's names, and what each means here."""
+"""etcd's feature gates, and their effect in twistedetcd."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from twistedetcd.config.kinds import Kind, Value, to_bool
 
 class Gate(NamedTuple):
     """
-    A feature gate.
+    A feature that ``--feature-gates`` can enable or disable.
 
     Attributes:
-        help: What it does, or why it changes nothing.
-        is_obeyed: Which of the two.
-        is_open: Whether it is open by default.
-        stage: How far the feature is, in etcd's words.
+        help: What the gate does, or why it has no effect.
+        is_obeyed: Whether the gate has an effect in twistedetcd.
+        is_open: Whether the gate is enabled by default.
+        stage: The feature's maturity in etcd: ``ALPHA`` or ``BETA``.
     """
 
     help: str
@@ -28,26 +28,28 @@ class Gate(NamedTuple):
 
 FEATURE_GATES: Mapping[str, Gate] = MappingProxyType(
     {
-        "AllAlpha": Gate("sets those of the stage ALPHA that are not named"),
-        "AllBeta": Gate("sets those of the stage BETA that are not named", stage="BETA"),
-        "CompactHashCheck": Gate("the leader compares the stores as they were last compacted"),
-        "FastLeaseKeepAlive": Gate("a lease is always renewed without waiting for what is applied", False),
-        "InitialCorruptCheck": Gate("a member compares its store with the others' before it serves"),
-        "LeaseCheckpoint": Gate("long leases keep what remained of them when the leader changes"),
-        "LeaseCheckpointPersist": Gate("and over restarts, as they always do; needs LeaseCheckpoint"),
-        "SetMemberLocalAddr": Gate("members are dialed from the address in initial-advertise-peer-urls"),
-        "StopGRPCServiceOnDefrag": Gate("a member goes on serving while it is defragmented", False),
-        "TxnModeWriteWithSharedBuffer": Gate("transactions copy no buffer", False, True, "BETA"),
+        "AllAlpha": Gate("Set every ALPHA gate that is not listed explicitly"),
+        "AllBeta": Gate("Set every BETA gate that is not listed explicitly", stage="BETA"),
+        "CompactHashCheck": Gate("Detect corruption by comparing members' hashes from the last compaction"),
+        "FastLeaseKeepAlive": Gate("lease renewals never wait for entries to be applied", False),
+        "InitialCorruptCheck": Gate("Compare this member's data hash with its peers' before serving clients"),
+        "LeaseCheckpoint": Gate("Preserve the remaining TTL of long leases across leader changes"),
+        "LeaseCheckpointPersist": Gate(
+            "Keep lease checkpoints across restarts; requires LeaseCheckpoint, which already does this"
+        ),
+        "SetMemberLocalAddr": Gate("Connect to peers from the address in --initial-advertise-peer-urls"),
+        "StopGRPCServiceOnDefrag": Gate("a member keeps serving requests during defragmentation", False),
+        "TxnModeWriteWithSharedBuffer": Gate("transactions never copy a read buffer", False, True, "BETA"),
     }
 )
-"""Those of etcd 3.6 and 3.7."""
+"""The feature gates of etcd 3.6 and 3.7, by name."""
 
 _OF_A_STAGE = {"AllAlpha": "ALPHA", "AllBeta": "BETA"}
-"""The gates that set all others of a stage which are not named."""
+"""The gates that set the default for all gates of a maturity stage."""
 
 
 def _gates(text: str) -> Value:
-    """Return only the gates that are not at their default."""
+    """Parse ``--feature-gates``, and return the gates that differ from their defaults."""
     given: dict[str, bool] = {}
     for item in filter(None, text.split(",")):
         name, _, setting = (part.strip() for part in item.partition("="))

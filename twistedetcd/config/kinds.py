@@ -1,7 +1,7 @@
 """
-The kinds of values that flags have, and how people write them.
+The value types of server flags, and their parsers.
 
-The command line, the environment and the configuration file share them: what one takes, the others take, too.
+The command line, environment variables and the configuration file all use these, so they accept one syntax.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import TypeAlias
 from urllib.parse import SplitResult, urlsplit
 
 Value: TypeAlias = str | int | bool | tuple[str, ...]
-"""What a flag can be set to; durations are whole nanoseconds."""
+"""A parsed flag value.  Durations are integer nanoseconds."""
 
 INT_MAX = 2**63 - 1
 UINT_MAX = 2**64 - 1
@@ -41,16 +41,16 @@ _FALSE = frozenset({"0", "f", "false", "n", "no", "off"})
 @dataclass(frozen=True, slots=True)
 class Kind:
     """
-    How a value is written.
+    The type of a server flag's value.
 
     Attributes:
         word: The placeholder for a value in the help text.
-        parse: Makes a value of text; raises ValueError with the reason.
-        is_switch: Whether the flag alone, without a value, means true.
+        parse: Converts text to a value, or raises `ValueError` with the reason.
+        is_switch: Whether the flag means true when given without a value.
         unit: The suffix of the field's name in `Config`.
-        is_text: Whether any text is a value, blanks around it included.
-        is_list: Whether several values may be written as a list, too.
-        is_signed: Whether a number may be below zero.
+        is_text: Whether the value is a free-form string, in which surrounding whitespace is kept.
+        is_list: Whether the configuration file may give the value as a YAML list.
+        is_signed: Whether negative numbers are allowed.
     """
 
     word: str
@@ -77,10 +77,10 @@ def _bool(text: str) -> Value:
 
 def _whole(text: str) -> int:
     """
-    Read a number as Go does (``0x10``, ``1_000``, and ``010`` is eight), or one such as ``1e5`` or ``7.0``.
+    Parse an integer in Go syntax (``0x10``, ``1_000``, octal ``010``) or as ``1e5`` or ``7.0``.
 
     Raises:
-        ValueError: It is none, or not a whole one.
+        ValueError: The text is not an integer.
     """
     if _NUMBER.fullmatch(text):
         digits = text.lstrip("+-")
@@ -93,7 +93,7 @@ def _whole(text: str) -> int:
 
 
 def integer(least: int, most: int, unit: str = "") -> Kind:
-    """The kind of whole numbers between two, both included."""
+    """Return the value type for integers from ``least`` to ``most`` inclusive."""
 
     def parse(text: str) -> Value:
         try:
@@ -109,13 +109,10 @@ def integer(least: int, most: int, unit: str = "") -> Kind:
 
 def parse_duration(text: str) -> int:
     """
-    Read a duration such as ``1h``, ``1m30s`` or ``1.5s``, or a plain ``0``.
-
-    Returns:
-        Nanoseconds.
+    Parse a duration such as ``1h``, ``1m30s``, ``1.5s`` or ``0``, and return it in nanoseconds.
 
     Raises:
-        ValueError: The text is no duration, or is longer than 292 years.
+        ValueError: The text is malformed, or the duration exceeds 292 years.
     """
     unsigned = text[1:] if text[:1] in ("+", "-") else text
     if unsigned == "0":
@@ -125,7 +122,7 @@ def parse_duration(text: str) -> int:
         raise ValueError("must be a duration, such as 100ms, 5s or 1h")
     nanoseconds = sum(int(Fraction(part[1]) * _UNITS[part[2]]) for part in parts)
     if nanoseconds > INT_MAX:
-        raise ValueError("is too long a duration")
+        raise ValueError("must be a duration of at most 292 years")
     return -nanoseconds if text.startswith("-") else nanoseconds
 
 
@@ -135,10 +132,10 @@ def _list(text: str) -> Value:
 
 def parse_url(text: str) -> SplitResult:
     """
-    Split and check one URL of a member.
+    Parse and validate a client or peer URL.
 
     Raises:
-        ValueError: Not a scheme, a host and a port.
+        ValueError: The URL is neither ``http(s)://host:port`` nor ``unix(s)://path``.
     """
     url = urlsplit(text)
     if url.scheme not in _URL_SCHEMES:
@@ -159,10 +156,10 @@ def parse_url(text: str) -> SplitResult:
 
 def checked_url(text: str) -> str:
     """
-    Return one URL of a member as it is compared and stored.
+    Return a client or peer URL in the normalized form used for comparison and storage.
 
     Raises:
-        ValueError: As `parse_url`.
+        ValueError: The URL is invalid.
     """
     url = parse_url(text)
     return f"{url.scheme}://{url.netloc}{url.path}"  # `geturl` drops the slashes of unix://
@@ -170,19 +167,16 @@ def checked_url(text: str) -> str:
 
 def parse_urls(text: str) -> tuple[str, ...]:
     """
-    Read URLs separated by commas.
-
-    Returns:
-        Each once, in ascending order, as etcd keeps them.
+    Parse comma-separated URLs, and return them sorted and deduplicated, as etcd stores them.
 
     Raises:
-        ValueError: One of them is not a URL of a member.
+        ValueError: A URL is invalid.
     """
     return tuple(sorted({checked_url(url.strip()) for url in text.split(",")}))
 
 
 def one_of(*words: str) -> Kind:
-    """The kind of a few words, whose letters may be capitals."""
+    """Return the value type for a case-insensitive choice among ``words``."""
 
     def parse(text: str) -> Value:
         if text.lower() not in words:
@@ -194,10 +188,10 @@ def one_of(*words: str) -> Kind:
 
 def to_bool(text: str) -> bool:
     """
-    Read true or false.
+    Parse a boolean such as ``true``, ``no``, ``on`` or ``0``, ignoring case.
 
     Raises:
-        ValueError: It is neither.
+        ValueError: The text is not a boolean.
     """
     return _bool(text) is True
 

@@ -1,7 +1,7 @@
 """
-Makes one frozen `Config` of flags, ``ETCD_*`` variables and the configuration file.
+Construction of a frozen `Config` from flags, ``ETCD_*`` environment variables or the configuration file.
 
-A default belongs into ``flagtable.py``, and a check of flags against each other into ``checks.py``.
+Defaults belong in ``flagtable.py``, and validation of flag combinations in ``checks.py``.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ __all__ += ["parse", "variable", "version_text"]
 
 
 class Answered(Exception):  # noqa: N818  (nothing went wrong)
-    """``--help`` or ``--version`` was given: print ``text`` on the standard output and end with status 0."""
+    """Raised for flags such as ``--help``: the caller prints ``text`` to stdout and exits with status 0."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text)
@@ -36,9 +36,9 @@ class Answered(Exception):  # noqa: N818  (nothing went wrong)
 
 class Address(NamedTuple):
     """
-    Where to listen, an IPv6 host without brackets, and whether with TLS.
+    A listening address: host (IPv6 without brackets), port, and whether to use TLS.
 
-    A Unix socket's host is its path, with a slash in it, and its port is 0.
+    For a Unix socket, the host is a path containing a slash and the port is 0.
     """
 
     host: str
@@ -47,24 +47,23 @@ class Address(NamedTuple):
 
     @property
     def path(self) -> str:
-        """That of a Unix socket; empty for any other address."""
+        """The Unix socket path, or an empty string for a TCP address."""
         return self.host if "/" in self.host else ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
     """
-    A member's configuration, checked; made by `parse`.
+    A member's validated configuration, built by `parse`.  Fields correspond to flags in ``docs/flags.md``.
 
-    URLs are in ascending order, each once.  A listening URL has the scheme http, or https if there is a
-    certificate or one is to be made, and names an IP address or localhost; or it has the scheme unix, or
-    unixs, and names a file.  ``initial_cluster`` has the URLs
-    of each member by its name, repeated ones too; whether it fits this member is checked when it is used,
-    which is only once (`twistedetcd.startup.founding`).  With a ``discovery_srv`` or a ``discovery_token`` it
-    is empty until `twistedetcd.startup` has filled it in.  No number is negative, no interval of raft zero.
-    If TLS makes demands on others' certificates, their CA is set, too.
-    ``peer_skip_client_san_verification`` is empty if the operator has not said.  ``config_file`` is the
-    path of the file that it was made from, if there is one; ``warnings`` are sentences for the log.
+    - URL lists are sorted and deduplicated.  A listening URL names an IP address, localhost or a Unix socket,
+      and uses TLS only if a certificate is configured or will be generated.
+    - ``initial_cluster`` maps member names to peer URLs, duplicates included.  It is checked against this
+      member only at bootstrap.  With discovery, it is empty until `twistedetcd.startup` fills it in.
+    - No number except the quota is negative, and no Raft interval is zero.
+    - Any requirement on remote certificates comes with a trusted CA.
+    - ``peer_skip_client_san_verification`` is an empty string if the flag was not set.
+    - ``config_file`` is the path of the configuration file, if any; ``warnings`` are to be logged at startup.
     """
 
     name: str
@@ -185,22 +184,22 @@ class Config:
 
     @property
     def tick_seconds(self) -> float:
-        """How often raft ticks; a leader's heartbeat goes out with each tick."""
+        """The Raft tick interval.  The leader sends a heartbeat on every tick."""
         return self.heartbeat_interval_ms / 1000
 
     @property
     def election_ticks(self) -> int:
-        """Ticks without a leader before an election."""
+        """The election timeout in Raft ticks."""
         return self.election_timeout_ms // self.heartbeat_interval_ms
 
     @property
     def lease_ttl_min_seconds(self) -> int:
-        """The shortest lease: long enough for a client to find a new leader and renew it."""
+        """The minimum lease TTL: long enough for a client to find a new leader and renew."""
         return -(-(3 * self.election_ticks // 2 * self.heartbeat_interval_ms) // 1000)
 
     @property
     def signed_tokens(self) -> SignedTokenOptions | None:
-        """How the tokens of users are signed; ``None`` for simple ones."""
+        """The JWT signing options, or ``None`` if simple tokens are used."""
         return parse_auth_token(self.auth_token)
 
     @property
@@ -210,53 +209,53 @@ class Config:
 
     @property
     def peer_addresses(self) -> tuple[Address, ...]:
-        """The address of each of ``listen_peer_urls``."""
+        """The listening addresses parsed from ``listen_peer_urls``."""
         return tuple(map(address, self.listen_peer_urls))
 
     @property
     def client_addresses(self) -> tuple[Address, ...]:
-        """The address of each of ``listen_client_urls``."""
+        """The listening addresses parsed from ``listen_client_urls``."""
         return tuple(map(address, self.listen_client_urls))
 
     @property
     def http_addresses(self) -> tuple[Address, ...]:
-        """The address of each of ``listen_client_http_urls``."""
+        """The listening addresses parsed from ``listen_client_http_urls``."""
         return tuple(map(address, self.listen_client_http_urls))
 
     @property
     def metrics_addresses(self) -> tuple[Address, ...]:
-        """The address of each of ``listen_metrics_urls``."""
+        """The listening addresses parsed from ``listen_metrics_urls``."""
         return tuple(map(address, self.listen_metrics_urls))
 
 
 _Settings = dict[str, Setting]  # by the flag's name
 
-_ELSEWHERE = {
-    "grpc-proxy": "the gRPC proxy is not part of twistedetcd; etcd's own, `etcd grpc-proxy start`, works in "
-    "front of its members",
+_UNSUPPORTED_COMMANDS = {
+    "grpc-proxy": "the gRPC proxy is not part of twistedetcd; use etcd's `etcd grpc-proxy start`, which "
+    "works with twistedetcd members",
 }
-"""The commands of etcd's program that are not here, and what there is instead."""
+"""The error message for each etcd subcommand that is not implemented."""
 
 
 def parse(arguments: Sequence[str], environment: Mapping[str, str], read_file: ReadFile) -> Config:
     """
-    Read and check everything an operator can set.
+    Parse and validate a member's configuration.
 
     Args:
-        arguments: Those after the program's name.
-        environment: All variables; those that begin with ``ETCD_`` count, unless they are empty.
-        read_file: Called once, with a path, when there is a configuration file; nothing else counts then.
-            Returns what it holds, or the open file: `open` will do.
+        arguments: The command-line arguments after the program name.
+        environment: The process environment.  Non-empty ``ETCD_*`` variables set flags.
+        read_file: Takes a path and returns the contents or an open file; `open` works.  Called once if a
+            configuration file is given, in which case other flags and environment variables are ignored.
 
     Raises:
-        Answered: ``--help``, ``--version`` or ``--list-plugins``.
-        UsageError: A flag that is not known or does not parse.
-        ConfigError: Anything else that keeps the member from starting; the text is one sentence.
+        Answered: ``--help``, ``--version`` or ``--list-plugins`` was given.
+        UsageError: A command-line flag is unknown or malformed.
+        ConfigError: The configuration is otherwise invalid.  The message is a single sentence.
     """
     try:
         return _parsed(arguments, environment, read_file)
     except ConfigError as error:
-        # A value that is quoted there may have line breaks, or codes that a terminal obeys.
+        # The message may quote a value that contains newlines or terminal escape sequences.
         raise type(error)(_printable(str(error))) from error
 
 
@@ -276,7 +275,7 @@ def _parsed(arguments: Sequence[str], environment: Mapping[str, str], read_file:
             raise ConfigError(
                 "--advertise-client-urls is required when --listen-client-urls is set explicitly"
             )
-    fields = _obeyed(settings, warnings)
+    fields = _config_fields(settings, warnings)
     check(fields, warnings)
     return Config(**fields, config_file=str(path or ""), warnings=tuple(warnings))
 
@@ -286,7 +285,7 @@ def _printable(text: str) -> str:
 
 
 def address(url: str) -> Address:
-    """The address in a checked URL."""
+    """Return the address of an already validated URL."""
     split = urlsplit(url)
     if split.scheme in ("unix", "unixs"):
         path = split.netloc + split.path
@@ -300,11 +299,11 @@ def _given(settings: _Settings, name: str) -> Value:
 
 
 def _from_arguments(arguments: Sequence[str]) -> _Settings:
-    """One or two dashes; ``-name value`` or ``-name=value``; a switch takes its value after ``=`` only."""
+    """Parse ``-name value`` and ``-name=value``, with one or two hyphens.  A boolean's value needs ``=``."""
     settings: _Settings = {}
     rest = list(arguments)
-    if rest and rest[0] in _ELSEWHERE:
-        raise ConfigError(_ELSEWHERE[rest[0]])
+    if rest and rest[0] in _UNSUPPORTED_COMMANDS:
+        raise ConfigError(_UNSUPPORTED_COMMANDS[rest[0]])
     if rest[:1] == ["help"]:
         raise Answered(help_text())
     while rest and rest[0].startswith("-") and rest[0] != "-":
@@ -345,7 +344,7 @@ def _from_environment(environment: Mapping[str, str], arguments: _Settings, warn
         if flag is None:
             warnings.append(f"unrecognized environment variable {name}{did_you_mean(name, flags)}")
         elif flag.name == "version":
-            warnings.append(f"{name} is ignored: it is a flag only")
+            warnings.append(f"{name} is ignored: --version works only on the command line")
         elif flag.name in arguments:
             raise ConfigError(
                 "conflicting environment variable is shadowed by corresponding command-line flag: "
@@ -353,7 +352,7 @@ def _from_environment(environment: Mapping[str, str], arguments: _Settings, warn
             )
         else:
             if quoted(text):
-                warnings.append(f"the value of {name} has quotes, which are part of it: docker keeps them")
+                warnings.append(f"the value of {name} includes literal quotes; Docker does not strip them")
             try:
                 settings[flag.name] = Setting(flag, read_value(flag, text), name)
             except ValueError as error:
@@ -361,8 +360,8 @@ def _from_environment(environment: Mapping[str, str], arguments: _Settings, warn
     return settings
 
 
-def _obeyed(settings: _Settings, warnings: list[str]) -> dict[str, Any]:
-    """The fields of a `Config`, unchecked; refuses settings that this version does not support."""
+def _config_fields(settings: _Settings, warnings: list[str]) -> dict[str, Any]:
+    """Convert settings to unvalidated `Config` fields, rejecting unsupported flags."""
     flags = [flag for flags in SUPPORTED.values() for flag in flags]
     values = {flag.name: flag.default_value for flag in flags}
     gates: tuple[str, ...] = ()
@@ -377,7 +376,7 @@ def _obeyed(settings: _Settings, warnings: list[str]) -> dict[str, Any]:
                 raise ConfigError(
                     f"cannot set --{name} and --{new} at the same time, please use --{new} only"
                 )
-            warnings.append(f"{setting.source} is an old name: use {flag.replaced_by}")
+            warnings.append(f"{setting.source} is deprecated: use {flag.replaced_by}")
             flag = FLAGS[flag.replaced_by]
         if flag.name == "logger" and setting.value != "zap":
             raise ConfigError(f'unknown logger option "{setting.value}"')
@@ -391,13 +390,13 @@ def _obeyed(settings: _Settings, warnings: list[str]) -> dict[str, Any]:
         elif flag.refusal:
             raise ConfigError(f"{setting.source} is not supported: {flag.refusal}")
         else:
-            warnings.append(f"{setting.source} changes nothing: {flag.note}")
-    values["feature-gates"] = _obeyed_gates(settings, gates, warnings)
+            warnings.append(f"{setting.source} has no effect: {flag.note}")
+    values["feature-gates"] = _effective_gates(settings, gates, warnings)
     return {flag.field: _in_unit(flag, values[flag.name]) for flag in flags}
 
 
 def _gate(setting: Setting, settings: _Settings, warnings: list[str]) -> tuple[str]:
-    """The gate that an old switch opens, or closes."""
+    """Translate a deprecated boolean flag to its feature gate setting."""
     gate = setting.flag.gate
     changed = f"{gate}={str(setting.value).lower()}"
     if any(given.startswith(f"{gate}=") for given in _gates_given(settings)):
@@ -405,7 +404,7 @@ def _gate(setting: Setting, settings: _Settings, warnings: list[str]) -> tuple[s
             f"cannot set --{setting.flag.name} and --feature-gates={gate} at the same time, "
             "please use --feature-gates only"
         )
-    warnings.append(f"{setting.source} is an old name: use feature-gates={changed}")
+    warnings.append(f"{setting.source} is deprecated: use feature-gates={changed}")
     return (changed,)
 
 
@@ -414,13 +413,13 @@ def _gates_given(settings: _Settings) -> tuple[str, ...]:
     return value if isinstance(value, tuple) else ()
 
 
-def _obeyed_gates(settings: _Settings, old: tuple[str, ...], warnings: list[str]) -> tuple[str, ...]:
-    """All gates that are not at their default; those that change nothing here have a warning."""
+def _effective_gates(settings: _Settings, old: tuple[str, ...], warnings: list[str]) -> tuple[str, ...]:
+    """Return all non-default feature gates, warning about those that have no effect."""
     gates = tuple(sorted({*_gates_given(settings), *old}))
     for gate in gates:
         known = FEATURE_GATES[gate.partition("=")[0]]
         if not known.is_obeyed:
-            warnings.append(f"the feature gate {gate} changes nothing: {known.help}")
+            warnings.append(f"the feature gate {gate} has no effect: {known.help}")
     if "LeaseCheckpointPersist=true" in gates and "LeaseCheckpoint=true" not in gates:
         raise ConfigError(
             "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint"

@@ -1,8 +1,7 @@
 """
-Parts that are chosen by name on the command line, ``NAME`` or ``NAME:OPTION=VALUE,OPTION=VALUE``.
+Lookup of plugins selected on the command line as ``NAME`` or ``NAME:OPTION=VALUE,OPTION=VALUE``.
 
-Yours to change: how a refusal is worded.
-Never: a list of plugins; Twisted finds them.
+Plugins are discovered through Twisted's plugin system; there is no hard-coded list.
 """
 
 from __future__ import annotations
@@ -23,38 +22,38 @@ from twistedetcd.interfaces import (
 
 PARTS = {
     "--backend": (IBackendFactory, "backend"),
-    "--wal": (IWALFactory, "log"),
+    "--wal": (IWALFactory, "WAL"),
     "--peer-transport": (IPeerTransportFactory, "peer transport"),
-    "--applier": (IApplierFactory, "applier link"),
+    "--applier": (IApplierFactory, "applier"),
 }
-"""The parts of a member that are chosen by name: by the flag, their factories' contract, and their name."""
+"""For each flag that selects a plugin: the factory interface, and the plugin type's name in messages."""
 
 
 def found(contract: Any) -> dict[str, Any]:
-    """All plugins that provide an interface, by name."""
+    """Return all installed plugins that provide an interface, by name."""
     return {factory.name: factory for factory in getPlugins(contract)}
 
 
 def chosen(flag: str, spec: str) -> tuple[Any, dict[str, Any]]:
     """
-    Find the plugin that the user chose.
+    Look up the plugin that a flag selects, and parse its options.
 
     Args:
-        flag: The flag that chooses it, such as ``--backend``.
+        flag: The flag, such as ``--backend``.
         spec: The flag's value.
 
     Returns:
-        The plugin, and the options that were set, with underscores for hyphens.
+        The plugin, and the given options with hyphens in their names replaced by underscores.
 
     Raises:
-        ConfigError: There is no plugin of that name, or no such option, or the value is not allowed.
+        ConfigError: The plugin or an option is unknown, or an option's value is invalid.
     """
     name, _, settings = spec.partition(":")
     contract, kind = PARTS[flag]
     there = found(contract)
     if name not in there:
         names = ", ".join(sorted(there)) or "none"
-        raise ConfigError(f"there is no {kind} {name!r}; there are: {names}")
+        raise ConfigError(f"unknown {kind} {name!r}; available: {names}")
     return there[name], _options(f"{flag}={name}", settings, there[name].options)
 
 
@@ -64,7 +63,7 @@ def _options(flag: str, settings: str, known: Mapping[str, PluginOption]) -> dic
         option, _, value = setting.partition("=")
         if option not in known:
             names = ", ".join(sorted(known)) or "none"
-            raise ConfigError(f"{flag} has no option {option!r}; there are: {names}")
+            raise ConfigError(f"{flag} has no option {option!r}; available: {names}")
         try:
             options[option.replace("-", "_")] = known[option].parse(value)
         except ValueError as error:

@@ -1,4 +1,4 @@
-"""What ``--auto-compaction-mode`` and ``--auto-compaction-retention`` mean together."""
+"""Parsing of ``--auto-compaction-retention``, whose unit depends on ``--auto-compaction-mode``."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ PERIODIC, REVISION = "periodic", "revision"
 
 def parse_retention(mode: str, text: str) -> tuple[float, int]:
     """
-    Read what automatic compactions leave.
+    Parse how much history automatic compaction retains.
 
     Args:
         mode: `PERIODIC` or `REVISION`.
-        text: A number, of hours or revisions; or for the former a duration, such as ``30m``.
+        text: A number of revisions or, in periodic mode, a number of hours or a duration such as ``30m``.
 
     Returns:
-        Seconds, and revisions; both are 0 if there are no such compactions.
+        ``(seconds, revisions)``.  Both are 0 if automatic compaction is disabled.
 
     Raises:
-        ConfigError: It is neither.
+        ConfigError: The text is invalid for the mode.
     """
     if text.isascii() and text.isdigit():
         return (int(text) * 3600.0, 0) if mode == PERIODIC else (0.0, int(text))

@@ -1,4 +1,4 @@
-"""What an operator set, and where; and hints for what was mistyped."""
+"""Flag values with their source, and suggestions for mistyped flag names."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from difflib import get_close_matches
 from twistedetcd.config.flagtable import Flag
 from twistedetcd.config.kinds import Value
 
-_ALIKE = 0.7
-"""How much two names have in common before one is taken for the other."""
+_SIMILARITY_MIN = 0.7
+"""The minimum similarity ratio for suggesting a flag name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Setting:
     """
-    The value of one flag.
+    A flag value set by the operator.
 
     Attributes:
-        flag: The flag.
-        value: Its value.
-        source: Where it was set: ``--name``, ``ETCD_NAME``, or a key of the file and its line.
+        flag: The flag's definition.
+        value: The parsed value.
+        source: Where it was set: ``--name``, ``ETCD_NAME``, or a configuration file key and line.
     """
 
     flag: Flag
@@ -30,29 +30,29 @@ class Setting:
 
 
 def variable(name: str) -> str:
-    """The environment variable that sets a flag."""
+    """Return the name of the environment variable that sets a flag."""
     return "ETCD_" + name.upper().replace("-", "_")
 
 
 def read_value(flag: Flag, text: str) -> Value:
     """
-    Read a flag's value; blanks around it do not count, unless any text will do.
+    Parse a flag's value, stripping surrounding whitespace unless it is a free-form string.
 
     Raises:
-        ValueError: It is none; the text is the reason.
+        ValueError: The value is invalid; the message says why.
     """
     return flag.kind.parse(text if flag.kind.is_text else text.strip())
 
 
 def quoted(text: str) -> bool:
-    """Whether a text still has the quotes that a shell would have taken away."""
+    """Return whether text is enclosed in quotes that a shell would have removed."""
     return len(text) > 1 and text[0] == text[-1] and text[0] in "'\""
 
 
 def did_you_mean(name: str, known: Mapping[str, Flag], prefix: str = "") -> str:
-    """Return a question that names the name of an obeyed flag most like this one; empty if there is none."""
+    """Return a "did you mean" hint with the most similar supported flag, or an empty string."""
     spelled = {_plain(one): one for one, flag in known.items() if flag.help}
-    alike = get_close_matches(_plain(name), list(spelled), 1, _ALIKE)
+    alike = get_close_matches(_plain(name), list(spelled), 1, _SIMILARITY_MIN)
     return f"; did you mean {prefix}{spelled[alike[0]]}?" if alike else ""
 
 

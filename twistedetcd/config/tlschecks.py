@@ -1,9 +1,8 @@
 """
-tlschecks: checks the flags of TLS against each other; the files themselves are checked when they are used.
+Validation of TLS flag combinations.  The files themselves are validated when they are loaded.
 
-Yours to change: add a check.
-With care: the words; those of etcd's own are what operators search for.
-Never: a certificate that is demanded by a flag, and then not checked.
+A flag that requires a certificate is rejected if that certificate could not be verified.  Messages shared
+with etcd keep its wording, because operators search for them.
 """
 
 from __future__ import annotations
@@ -20,10 +19,10 @@ VERSIONS = ("", "TLS1.2", "TLS1.3")
 
 def check_tls(fields: dict[str, Any], warnings: list[str]) -> None:
     """
-    Check the fields of a `Config` that are about TLS against each other, and against the listening URLs.
+    Validate the TLS fields of a `Config` against each other and against the listening URLs.
 
     Raises:
-        ConfigError: The member cannot start like that; the text is one sentence.
+        ConfigError: The TLS configuration is invalid.
     """
     _check_versions(fields["tls_min_version"], fields["tls_max_version"])
     _check_suites(fields["cipher_suites"], fields["tls_min_version"])
@@ -32,7 +31,7 @@ def check_tls(fields: dict[str, Any], warnings: list[str]) -> None:
     for role, prefix in (("client", ""), ("peer", "peer-")):
         given = _given(fields, prefix)
         _check_files(given, prefix)
-        _check_demands(fields, role, prefix, given)
+        _check_verification(fields, role, prefix, given)
         if given("auto-tls") and given("cert-file"):
             warnings.append(f"ignoring {role} auto TLS since certs given")
         for url in fields[f"listen_{role}_urls"]:
@@ -44,7 +43,7 @@ def check_tls(fields: dict[str, Any], warnings: list[str]) -> None:
 
 
 def _given(fields: dict[str, Any], prefix: str) -> Callable[[str], Any]:
-    """Return a function that gives the value of a flag of this role."""
+    """Return a function that looks up a flag's value, prepending ``prefix`` to its name."""
     return lambda name: fields[f"{prefix}{name}".replace("-", "_")]
 
 
@@ -65,7 +64,7 @@ def _check_suites(suites: Sequence[str], oldest: str) -> None:
 
 
 def _check_files(given: Callable[[str], Any], prefix: str) -> None:
-    """A certificate and its key come together."""
+    """Require each certificate and its private key to be set together."""
     if bool(given("cert-file")) != bool(given("key-file")):
         key, cert = given("key-file"), given("cert-file")
         raise ConfigError(f"KeyFile and CertFile must both be present[key: {key}, cert: {cert}]")
@@ -77,8 +76,8 @@ def _check_files(given: Callable[[str], Any], prefix: str) -> None:
         )
 
 
-def _check_demands(fields: dict[str, Any], role: str, prefix: str, given: Callable[[str], Any]) -> None:
-    """Demands on the other side's certificate need a CA that signed it."""
+def _check_verification(fields: dict[str, Any], role: str, prefix: str, given: Callable[[str], Any]) -> None:
+    """Require a trusted CA for every flag that restricts the remote side's certificate."""
     names = fields["peer_cert_allowed_cn"] if role == "peer" else ()
     hosts = fields[f"{role}_cert_allowed_hostname"]
     if names and hosts:
@@ -94,11 +93,11 @@ def _check_demands(fields: dict[str, Any], role: str, prefix: str, given: Callab
     }
     for name, value in demands.items():
         if value and not given("trusted-ca-file"):
-            raise ConfigError(f"--{name} needs --{prefix}trusted-ca-file: it says whose certificates count")
+            raise ConfigError(f"--{name} needs --{prefix}trusted-ca-file to verify certificates")
     if given("trusted-ca-file") and given("auto-tls") and not given("cert-file"):
         raise ConfigError(
-            f"--{prefix}trusted-ca-file cannot be obeyed together with --{prefix}auto-tls: "
-            "nobody has signed the certificates that are made"
+            f"--{prefix}trusted-ca-file cannot be combined with --{prefix}auto-tls: "
+            "generated certificates are self-signed; remove one of the flags"
         )
 
 

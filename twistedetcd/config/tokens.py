@@ -1,4 +1,4 @@
-"""What ``--auth-token`` says: the kind of tokens, and for JSON Web Tokens how they are signed."""
+"""Parsing of ``--auth-token``: the token type and the JWT signing options."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ _TTL = "5m"
 @dataclass(frozen=True, slots=True)
 class SignedTokenOptions:
     """
-    How JSON Web Tokens are signed; paths are of PEM files, or empty.
+    Signing options for JSON Web Tokens.  Each path names a PEM file or is empty.
 
     Attributes:
-        method: One of `METHODS`.
-        private_key_file: Signs them; for the methods with ``HS`` any file, whose bytes are the secret.
-        public_key_file: Checks them; alone, it is for tokens that are signed elsewhere.
-        ttl_seconds: How long one is valid.
+        method: The signing algorithm, one of `METHODS`.
+        private_key_file: The signing key.  For ``HS*`` algorithms, the file's raw bytes are the secret.
+        public_key_file: The verification key.  Without a private key, tokens must be issued externally.
+        ttl_seconds: The lifetime of a token.
     """
 
     method: str
@@ -34,13 +34,10 @@ class SignedTokenOptions:
 
 def parse_auth_token(text: str) -> SignedTokenOptions | None:
     """
-    Read the value of the flag.
-
-    Returns:
-        ``None`` for simple tokens.
+    Parse ``--auth-token``, and return the JWT options, or ``None`` for simple tokens.
 
     Raises:
-        ValueError: It says neither kind, or something that tokens do not have.
+        ValueError: The token type is unknown, or an option is unknown, missing or invalid.
     """
     kind, *pairs = [part.strip() for part in text.split(",")]
     if kind.lower() == "simple":
@@ -51,7 +48,7 @@ def parse_auth_token(text: str) -> SignedTokenOptions | None:
     for pair in pairs:
         name, equals, value = pair.partition("=")
         if name not in _OPTIONS:
-            raise ValueError(f"has an option {name!r}, and there are only {', '.join(_OPTIONS)}")
+            raise ValueError(f"unknown JWT option {name!r}; available: {', '.join(_OPTIONS)}")
         if not equals or options[name]:
             raise ValueError(f"needs one value for {name}")
         options[name] = value
