@@ -1,11 +1,11 @@
 """
-A queue of jobs, and any number of workers, of which one works at a time.
+A job queue with any number of workers, of which only the elected leader processes jobs.
 
-``make run`` starts a member for it.  Then, once for each worker:
+Start a member with ``make run``, then start each worker:
 
     python examples/jobs.py WORKER [ENDPOINT ...]
 
-Give it work by ``etcdctl put jobs/1 'some words'``.  Stop the worker that leads, and the next one goes on.
+Submit a job with ``etcdctl put jobs/1 'some words'``.  If you stop the leader, the next worker takes over.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from twistedetcd.pb.kv_pb2 import Event
 
 
 async def main(reactor: Any, worker: str, *endpoints: str) -> None:
-    """Wait to be elected, and then do each job: the ones that are there, and the ones that come."""
+    """Wait to be elected leader, then process existing and newly submitted jobs."""
     client = EtcdClient(connect(reactor, endpoints or ["127.0.0.1:2379"]), reactor)
-    reactor.addSystemEventTrigger("before", "shutdown", client.close)  # and let the next one lead at once
+    reactor.addSystemEventTrigger("before", "shutdown", client.close)  # resigns, for immediate failover
     async with await client.election(b"jobs-leader", ttl_seconds=5).campaign(worker.encode()) as leading:
         print(f"{worker} leads", flush=True)
         jobs = client.mirror(*prefix(b"jobs/"))
@@ -33,7 +33,7 @@ async def main(reactor: Any, worker: str, *endpoints: str) -> None:
             if event.type != Event.PUT:
                 continue
             name, done = event.kv.key, event.kv.value.upper()
-            # One change, and only if this worker still leads: so no job is lost, and none has two outcomes.
+            # Commit atomically, and only while still leader, so that no job is lost or completed twice.
             leads = Key(leading.key).create_revision != 0
             await client.txn([leads], [delete(name), put(b"done/" + name.removeprefix(b"jobs/"), done)])
             print(f"{worker} did {name.decode(errors='replace')}", flush=True)

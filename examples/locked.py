@@ -1,12 +1,12 @@
 """
-Run a command on one machine at a time.
+Run a command while holding a distributed lock.
 
-``make run`` starts a member for it.  Then:
+Start a member with ``make run``, or set ``ETCDCTL_ENDPOINTS`` to use another cluster.  Then run:
 
     python examples/locked.py NAME COMMAND [ARGUMENT ...]
 
-Others that use the same name wait; so do those of ``etcdctl lock``.  The command is stopped if the lock is
-lost, since somebody else may have it then.  ``ETCDCTL_ENDPOINTS`` leads to another cluster.
+Other processes that use the same lock name wait, including ``etcdctl lock``.  The command is terminated if
+the lock is lost, because another process may then hold it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from twistedetcd.client.client import EtcdClient
 
 
 class Command(ProcessProtocol):
-    """The command, with our own standard input and outputs."""
+    """A child process that inherits this process's stdin, stdout and stderr."""
 
     def __init__(self, reactor: Any, words: tuple[str, ...]) -> None:
         self.ended: Deferred[int] = Deferred()
@@ -36,14 +36,14 @@ class Command(ProcessProtocol):
         self.ended.callback(getattr(reason.value, "exitCode", None) or 0)
 
     def stop(self, _: object = None) -> Deferred[int]:
-        """Stop it; fires when it has ended."""
+        """Send SIGTERM to the child process, and return a Deferred that fires when it exits."""
         if not self.ended.called:
             self.transport.signalProcess("TERM")
         return self.ended
 
 
 async def main(reactor: Any, name: str, *words: str) -> None:
-    """Take the lock, run the command, and leave with its status."""
+    """Acquire the lock, run the command, and exit with the command's status."""
     endpoints = os.environ.get("ETCDCTL_ENDPOINTS", "127.0.0.1:2379")
     client = EtcdClient(connect(reactor, endpoints), reactor)
     reactor.addSystemEventTrigger("before", "shutdown", client.close)

@@ -1,12 +1,12 @@
 """
-Servers that clients find by a name, in the format of etcd's gRPC resolver.
+Service discovery: register servers under a name, in the format of etcd's gRPC resolver.
 
-``make run`` starts a member for it.  Then:
+Start a member with ``make run``, then run:
 
     python examples/services.py serve NAME HOST:PORT [ENDPOINT ...]
     python examples/services.py watch NAME [ENDPOINT ...]
 
-A server is in the list as long as it runs, and a few seconds more if it is killed.
+A server stays registered while it runs.  If it is killed, its entry expires within a few seconds.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ ENDPOINTS = ["127.0.0.1:2379"]
 
 
 async def serve(reactor: Any, name: str, address: str, *endpoints: str) -> None:
-    """Be in the list until the process stops.  A real program serves at the address meanwhile."""
+    """Keep an address registered until the process exits.  A real program would also serve on it."""
     client = EtcdClient(connect(reactor, endpoints or ENDPOINTS), reactor)
     reactor.addSystemEventTrigger("before", "shutdown", client.close)
     server = json.dumps({"Op": 0, "Addr": address, "Metadata": None})
@@ -36,11 +36,11 @@ async def serve(reactor: Any, name: str, address: str, *endpoints: str) -> None:
             async with await client.lease(ttl_seconds=5) as lease:
                 await client.put(f"{name}/{address}".encode(), server.encode(), lease.id)
                 print(f"{address} serves {name}", flush=True)
-                await lease.ended  # the cluster was away for long: be in the list again
+                await lease.ended  # the lease expired during a long outage, so register again
 
 
 async def watch(reactor: Any, name: str, *endpoints: str) -> None:
-    """Print the list whenever it has changed."""
+    """Print a service's registered addresses whenever they change."""
     client = EtcdClient(connect(reactor, endpoints or ENDPOINTS), reactor)
     servers = client.mirror(*prefix(name.encode() + b"/"))
     async for _ in servers:
@@ -49,7 +49,7 @@ async def watch(reactor: Any, name: str, *endpoints: str) -> None:
 
 
 async def main(reactor: Any, doing: str, *words: str) -> None:
-    """Do one of the two."""
+    """Run the ``serve`` or ``watch`` subcommand."""
     await {"serve": serve, "watch": watch}[doing](reactor, *words)
 
 

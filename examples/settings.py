@@ -1,11 +1,11 @@
 """
-Settings that a running program follows.
+Dynamic configuration: a program that picks up changes to its settings while it runs.
 
-``make run`` starts a member for it.  Then:
+Start a member with ``make run``, then run:
 
     python examples/settings.py [ENDPOINT ...]
 
-Change them by ``etcdctl put settings/greeting Salut``; ``etcdctl del`` brings the default back.
+Change a setting with ``etcdctl put settings/greeting Salut``.  Deleting the key restores the default.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ DEFAULTS = {b"greeting": b"Hello", b"name": b"world"}
 
 
 async def main(reactor: Any, *endpoints: str) -> None:
-    """Greet anew whenever a setting has changed."""
+    """Print a greeting at startup and whenever a setting changes."""
     client = EtcdClient(connect(reactor, endpoints or ["127.0.0.1:2379"]), reactor)
     settings = client.mirror(*prefix(b"settings/"))
 

@@ -1,10 +1,10 @@
 """
-A web application with a store in it: open http://127.0.0.1:8080 in two windows, and type in one of them.
+A shared-notes web application.  Open http://127.0.0.1:8080 in two windows and add a note in one of them.
 
     python examples/web.py [PORT]
 
-The application embeds a member, so there is nothing else to start; the notes are in ``notes.etcd``.  Each
-window gets those that are there, and then every change, by server-sent events.
+The application embeds a member, so it needs no separate server; its data directory is ``notes.etcd``.  Each
+window receives the existing notes, and then every change, as server-sent events.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ new EventSource("/changes").onmessage = event => {
 
 
 class Page(Resource):
-    """The page; the notes and their changes are below it."""
+    """The root resource, which serves the HTML page and has the children ``/notes`` and ``/changes``."""
 
     def __init__(self, client: EtcdClient) -> None:
         super().__init__()
@@ -65,7 +65,7 @@ class Page(Resource):
 
 
 class Notes(Resource):
-    """``PUT /notes/NAME`` puts one, ``DELETE`` deletes it."""
+    """``/notes/NAME``: PUT stores a note and DELETE removes it."""
 
     isLeaf = True
 
@@ -74,21 +74,21 @@ class Notes(Resource):
         self._client = client
 
     def render_PUT(self, request: Any) -> int:
-        return self._answer(request, self._client.put(self._key(request), request.content.read()))
+        return self._respond(request, self._client.put(self._key(request), request.content.read()))
 
     def render_DELETE(self, request: Any) -> int:
-        return self._answer(request, self._client.delete(self._key(request)))
+        return self._respond(request, self._client.delete(self._key(request)))
 
     def _key(self, request: Any) -> bytes:
         return NOTES + b"/".join(request.postpath)
 
-    def _answer(self, request: Any, change: Deferred[int]) -> int:
+    def _respond(self, request: Any, change: Deferred[int]) -> int:
         change.addCallbacks(lambda _: request.finish(), request.processingFailed)
         return NOT_DONE_YET
 
 
 class Changes(Resource):
-    """``/changes``: what is there, and what changes, as server-sent events."""
+    """``/changes``: streams the existing notes and all later changes as server-sent events."""
 
     isLeaf = True
 
@@ -101,19 +101,19 @@ class Changes(Resource):
         mirror = self._client.mirror(*prefix(NOTES))
         request.notifyFinish().addErrback(lambda _: mirror.cancel())
 
-        async def tell() -> None:
-            """Ends when the window is closed, or the member stops."""
+        async def stream_events() -> None:
+            """Write events until the browser disconnects or the member stops."""
             async for event in mirror:
                 name = event.kv.key.removeprefix(NOTES).decode(errors="replace")
                 text = event.kv.value.decode(errors="replace") if event.type == Event.PUT else None
                 request.write(b"data: %b\n\n" % json.dumps({"name": name, "text": text}).encode())
 
-        Deferred.fromCoroutine(tell()).addErrback(lambda failure: failure.trap(StoppedError))
+        Deferred.fromCoroutine(stream_events()).addErrback(lambda failure: failure.trap(StoppedError))
         return NOT_DONE_YET
 
 
 async def main(reactor: Any, port: str = "8080") -> None:
-    """Start the member, and then the pages."""
+    """Start the embedded member, then the web server."""
     flags = ["--data-dir=notes.etcd", "--peer-transport=none"]
     flags += ["--listen-client-urls=unix://notes.sock", "--advertise-client-urls=unix://notes.sock"]
     etcd = EtcdService(parse(flags, {}, open), reactor)

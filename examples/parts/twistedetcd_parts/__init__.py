@@ -1,1 +1,1 @@
-"""Parts for twistedetcd, each an example of how one is written, tested and shipped."""
+"""Example plugins that show how to write, test and package a plugin for twistedetcd."""

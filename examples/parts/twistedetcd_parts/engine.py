@@ -1,4 +1,4 @@
-"""``--backend sqlite``: a storage engine on Python's own sqlite3."""
+"""``--backend sqlite``: a storage backend built on the standard library's sqlite3 module."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from twistedetcd.interfaces import Batch, IBackend, IBackendFactory, IReadTransa
 
 CACHE_KIB = 64 * 1024
 LOG_BYTES = 16 << 20
-"""SQLite's own log is begun anew once it is so long and no view needs it."""
+"""The size above which SQLite's own WAL is truncated, once no reader needs it."""
 _FILE = "store.sqlite"
 
 
 def connect(path: str) -> sqlite3.Connection:
-    """Open a database, to be used by one thread at a time, without transactions that Python begins."""
+    """Open a database without implicit transactions, for use by one thread at a time."""
     return sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
 
 
 @implementer(IReadTransaction)
 class SQLiteView:
-    """A connection in a read transaction, which sees one state until that ends."""
+    """A consistent view of the database, held by a read transaction on its own connection."""
 
     def __init__(self, backend: SQLiteBackend) -> None:
         self._backend = backend
@@ -36,7 +36,7 @@ class SQLiteView:
 
     def _begin(self) -> None:
         self._query("BEGIN")
-        self._query("SELECT count(*) FROM buckets").fetchall()  # the first read is what it sees from now on
+        self._query("SELECT count(*) FROM buckets").fetchall()  # the first read pins the snapshot
 
     def _query(self, text: str, *values: Any) -> sqlite3.Cursor:
         try:
@@ -73,14 +73,14 @@ class SQLiteView:
 @implementer(IBackend)
 class SQLiteBackend:
     """
-    A store in one file, beside which SQLite keeps its log.
+    A backend stored in a single SQLite database in WAL mode.
 
     Args:
-        path: The file.
-        cache_kib: How much of it each connection keeps in memory.
+        path: The path of the database file.
+        cache_kib: The size of the writer's page cache.
 
     Raises:
-        BackendError: It is in use, damaged, or no database.
+        BackendError: The file is locked, corrupt, or not a SQLite database.
     """
 
     durable = True
@@ -98,7 +98,7 @@ class SQLiteBackend:
                 "CREATE TABLE IF NOT EXISTS pairs "
                 "(bucket BLOB, key BLOB, value BLOB, PRIMARY KEY (bucket, key)) WITHOUT ROWID"
             )
-            # What a killed process wrote may not be on the disk yet: this writes it again, and syncs it.
+            # A killed process may have left unsynced data.  The checkpoint rewrites and syncs it.
             self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
             self._measure()
         except sqlite3.Error as error:
@@ -106,8 +106,8 @@ class SQLiteBackend:
             raise self.failed(error) from error
 
     def failed(self, error: sqlite3.Error) -> BackendError:
-        """Return what the member is told of an error of SQLite's."""
-        return BackendError(f"the store {self.path} failed: {error}")
+        """Convert a SQLite error to a `BackendError` that names the database."""
+        return BackendError(f"SQLite error in the database {self.path}: {error}")
 
     def read(self) -> SQLiteView:
         return SQLiteView(self)
@@ -134,7 +134,7 @@ class SQLiteBackend:
             raise self.failed(error) from error
 
     def _measure(self) -> None:
-        """Count the pages here: the reactor's thread must not wait for the writer's connection."""
+        """Cache the database size, so that the reactor thread never waits for the writer's connection."""
         pages, free, size = (
             self._writer.execute(f"PRAGMA {what}").fetchall()[0][0]
             for what in ("page_count", "freelist_count", "page_size")
@@ -143,12 +143,12 @@ class SQLiteBackend:
 
     def shorten_log(self, connection: sqlite3.Connection) -> None:
         """
-        Begin SQLite's log anew if it is long, and neither the writer nor a view is in the way.
+        Truncate SQLite's WAL if it exceeds `LOG_BYTES` and no writer or reader is using it.
 
-        The writer cannot: whenever it is done, there is a view of the state before.
+        The writer cannot do this, because a reader of the previous state is always open after a commit.
 
         Args:
-            connection: One that is in no transaction.
+            connection: A connection with no open transaction.
         """
         if os.path.getsize(f"{self.path}-wal") > LOG_BYTES:
             try:
@@ -178,12 +178,12 @@ def _kibibytes(text: str) -> int:
 
 @implementer(IPlugin, IBackendFactory)
 class SQLiteFactory:
-    """See `IBackendFactory`."""
+    """The plugin that provides ``--backend sqlite``."""
 
     name = "sqlite"
-    help = "SQLite: one file that any tool opens."
+    help = "Stores the data in a single SQLite file, readable with standard tools."
     options: ClassVar[dict[str, PluginOption]] = {
-        "cache-kib": PluginOption(_kibibytes, "memory for the pages of the store"),
+        "cache-kib": PluginOption(_kibibytes, "size of the page cache in KiB"),
     }
     files = (_FILE, LOCK_FILE)
 

@@ -1,4 +1,4 @@
-"""``--applier value-limit:bytes=N``: no value of the store is longer than that."""
+"""``--applier value-limit:bytes=N``: an applier that rejects values longer than N bytes."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ class ValueTooLongError(EtcdError):
 @implementer(IApplier)
 class ValueLimit:
     """
-    Refuses what would put a longer value.
+    An applier that rejects any put or transaction containing an oversized value.
 
     Args:
-        following: The next link.
-        bytes_max: The longest value.
+        following: The next applier in the chain.
+        bytes_max: The maximum size of a value.
     """
 
     def __init__(self, following: IApplier, bytes_max: int) -> None:
@@ -51,12 +51,12 @@ def _bytes(text: str) -> int:
 
 @implementer(IPlugin, IApplierFactory)
 class ValueLimitFactory:
-    """See `IApplierFactory`."""
+    """The plugin that provides ``--applier value-limit``."""
 
     name = "value-limit"
-    help = "Refuses long values."
+    help = "Rejects values that exceed a size limit."
     options: ClassVar[dict[str, PluginOption]] = {
-        "bytes": PluginOption(_bytes, "the longest that is allowed")
+        "bytes": PluginOption(_bytes, "maximum size of a value in bytes")
     }
     changes_results = True
 

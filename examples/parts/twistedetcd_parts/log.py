@@ -1,4 +1,4 @@
-"""``--wal sqlite``: a log on Python's own sqlite3."""
+"""``--wal sqlite``: a write-ahead log built on the standard library's sqlite3 module."""
 
 from __future__ import annotations
 
@@ -23,39 +23,39 @@ _TABLES = """
     CREATE TABLE snapshots (number INTEGER, term INTEGER, record BLOB, PRIMARY KEY (number, term));
     CREATE TABLE state (metadata BLOB, term INTEGER, vote TEXT, committed INTEGER, released INTEGER);
 """
-_VOUCHED = "SELECT number, term FROM snapshots WHERE number <= (SELECT committed FROM state)"
+_COMMITTED_SNAPSHOTS = "SELECT number, term FROM snapshots WHERE number <= (SELECT committed FROM state)"
 
 
 def _open(path: str) -> sqlite3.Connection:
     """
-    Open a log, for this connection alone.
+    Open the WAL's database with an exclusive lock.
 
     Raises:
-        WALError: It is in use, or no log.
+        WALError: The database is locked or unreadable.
     """
     connection = connect(path)
     try:
         for pragma in ("locking_mode = EXCLUSIVE", "journal_mode = WAL", "synchronous = FULL"):
-            connection.execute(f"PRAGMA {pragma}").close()  # it answers, and must not be in progress below
+            connection.execute(f"PRAGMA {pragma}").close()  # an unread result would block the commit
         connection.execute("BEGIN EXCLUSIVE")
         connection.execute("COMMIT")
     except sqlite3.Error as error:
         connection.close()
         if error.sqlite_errorcode == sqlite3.SQLITE_BUSY:
-            raise WALError(f"the log {path} is in use by another process") from BlockingIOError(str(error))
-        raise WALError(f"the log {path} cannot be read: {error}") from error
+            raise WALError(f"the WAL {path} is in use by another process") from BlockingIOError(str(error))
+        raise WALError(f"the WAL {path} cannot be read: {error}") from error
     return connection
 
 
 @implementer(IWAL)
 class SQLiteLog:
     """
-    A log in one file.  Every call that writes waits for the disk.
+    A WAL stored in a single SQLite database.  Every write blocks until it is synced to disk.
 
     Args:
-        path: The file.
-        index: The snapshot after which it is read.
-        term: Its term.
+        path: The path of the database file.
+        index: The index of the snapshot after which `read_all` starts.
+        term: The term of that snapshot.
     """
 
     def __init__(self, path: str, index: int = 0, term: int = 0) -> None:
@@ -71,14 +71,14 @@ class SQLiteLog:
 
     def _query(self, text: str, *values: Any) -> list[tuple[Any, ...]]:
         if self._connection is None:
-            raise WALClosedError(f"the log {self.path} is closed")
+            raise WALClosedError(f"the WAL {self.path} is closed")
         try:
             return self._connection.execute(text, values).fetchall()
         except sqlite3.DatabaseError as error:
             raise OSError(f"{self.path}: {error}") from error
 
     def _saved(self, *statements: tuple[Any, ...]) -> Deferred[None]:
-        """Carry out all statements, or none; after a failure the log stays closed."""
+        """Execute SQL statements in one transaction.  A failure closes the WAL permanently."""
         try:
             self._query("BEGIN")
             for statement in statements:
@@ -93,7 +93,7 @@ class SQLiteLog:
         if state is None or state == self._state:
             return []
         self._state = state
-        # Ids of members have 64 bits without a sign, which SQLite's numbers do not.
+        # The vote is stored as text: member IDs are unsigned 64-bit integers, and SQLite's are signed.
         return [
             (
                 "UPDATE state SET term = ?, vote = ?, committed = ?",
@@ -125,11 +125,11 @@ class SQLiteLog:
         self._query("UPDATE state SET released = max(released, ?)", index)
 
     def cut(self) -> Deferred[None]:
-        """Do nothing: there are no segments."""
+        """Do nothing, because this WAL has no segments."""
         return self._saved()
 
     def purge(self, keep: int) -> Deferred[int]:
-        """Remove released entries; each is a piece."""
+        """Delete the oldest released entries, counting each entry as one segment for ``keep``."""
         [(count, released)] = self._query(
             "SELECT count(*), count(*) FILTER (WHERE number <= (SELECT released FROM state)) FROM entries"
         )
@@ -144,7 +144,7 @@ class SQLiteLog:
     def read_all(self) -> Recovered:
         index, term = self._opened_at
         try:
-            # What a killed process wrote may not be on the disk yet: this writes it again, and syncs it.
+            # A killed process may have left unsynced data.  The checkpoint rewrites and syncs it.
             self._query("PRAGMA wal_checkpoint(TRUNCATE)")
             [(metadata, its_term, vote, commit)] = self._query(
                 "SELECT metadata, term, vote, committed FROM state"
@@ -159,16 +159,16 @@ class SQLiteLog:
             snapshots = [decode_snapshot_record(record) for record in records]
         except (OSError, ValueError) as error:
             self.close()
-            raise WALCorruptError(f"the log {self.path} does not read back: {error}") from error
+            raise WALCorruptError(f"the WAL {self.path} is corrupt: {error}") from error
         self._state = HardState(its_term, int(vote, 16), commit)
         if index and (index > commit or (index, term) not in [one[:2] for one in snapshots]):
             self.close()
             raise WALSnapshotError(
-                f"the log {self.path} does not vouch for the snapshot at {index} of term {term}"
+                f"the WAL {self.path} has no committed record of the snapshot at index {index}, term {term}"
             )
         if entries and entries[0].index > index + 1:
             self.close()
-            raise WALSnapshotError(f"the log {self.path} begins at {entries[0].index}, after index {index}")
+            raise WALSnapshotError(f"the WAL {self.path} begins at {entries[0].index}, after index {index}")
         return Recovered(metadata, self._state, entries, [SnapshotRecord(0, 0), *snapshots])
 
     def close(self) -> None:
@@ -179,10 +179,10 @@ class SQLiteLog:
 
 @implementer(IPlugin, IWALFactory)
 class SQLiteLogFactory:
-    """See `IWALFactory`.  It is for real directories, and so for no simulated member."""
+    """The plugin that provides ``--wal sqlite``.  It needs a real file system, so it cannot be simulated."""
 
     name = "sqlite"
-    help = "SQLite: one file that any tool opens."
+    help = "Stores the WAL in a single SQLite file, readable with standard tools."
     options: ClassVar[dict[str, PluginOption]] = {}
 
     def exists(self, files: IFiles, directory: str) -> bool:
@@ -194,7 +194,7 @@ class SQLiteLogFactory:
     def snapshots(self, files: IFiles, directory: str) -> set[tuple[int, int]]:
         connection = connect(os.path.join(directory, _FILE))
         try:
-            return set(connection.execute(_VOUCHED))
+            return set(connection.execute(_COMMITTED_SNAPSHOTS))
         finally:
             connection.close()
 
@@ -208,7 +208,7 @@ class SQLiteLogFactory:
         connection = connect(f"{path}.part")
         connection.executescript(_TABLES)
         connection.execute("INSERT INTO state VALUES (?, 0, '0', 0, 0)", (metadata,))
-        connection.close()  # with its name, SQLite syncs the file
+        connection.close()  # SQLite has synced the file under its temporary name
         files.rename(f"{path}.part", path)
         files.sync_directory(directory)
         files.sync_directory(os.path.dirname(directory))

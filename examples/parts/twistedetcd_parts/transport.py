@@ -1,4 +1,4 @@
-"""``--peer-transport unix``: members on one machine, connected by Unix sockets."""
+"""``--peer-transport unix``: a transport that connects members on one machine through Unix sockets."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ FRAME_BYTES_MAX = 16 << 20
 
 class UnixNetwork:
     """
-    What `PeerTransport` dials and listens with: a socket for each peer URL, named after its host and port.
+    The network layer for `PeerTransport`: each peer URL maps to a Unix socket named after its host and port.
 
     Args:
         reactor: The reactor.
-        directory: Where the sockets are.
-        urls: Those of this member.
+        directory: The directory that contains the sockets.
+        urls: This member's peer URLs.
     """
 
     def __init__(self, reactor: Any, directory: str, urls: Sequence[str]) -> None:
@@ -66,12 +66,12 @@ def _directory(text: str) -> str:
 
 @implementer(IPlugin, IPeerTransportFactory)
 class UnixPeersFactory:
-    """See `IPeerTransportFactory`."""
+    """The plugin that provides ``--peer-transport unix``."""
 
     name = "unix"
-    help = "Unix sockets, for members on one machine that are founded together."
+    help = "Unix sockets, for members on one machine that are bootstrapped together."
     options: ClassVar[dict[str, PluginOption]] = {
-        "directory": PluginOption(_directory, "where the sockets are; the same for all members"),
+        "directory": PluginOption(_directory, "directory for the sockets; must be the same for all members"),
     }
 
     def open(self, config: Any, reactor: Any, **options: Any) -> PeerTransport:

@@ -1,4 +1,4 @@
-"""What twistedetcd finds, by Twisted's plugin system."""
+"""The plugin factories that twistedetcd discovers through Twisted's plugin system."""
 
 from twistedetcd_parts.engine import SQLiteFactory
 from twistedetcd_parts.limit import ValueLimitFactory

@@ -1,1 +1,1 @@
-"""Each part passes the kit of its contract."""
+"""Each example plugin passes the conformance suite of its interface."""

@@ -1,4 +1,4 @@
-"""The engine, the log and the link keep their contracts."""
+"""Conformance tests for the example backend, WAL and applier."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ from twistedetcd_parts.engine import SQLiteFactory
 from twistedetcd_parts.limit import ValueLimit
 from twistedetcd_parts.log import SQLiteLogFactory
 
-KEEPING = LogOptions(run_in_worker=execute)
+LOG_OPTIONS = LogOptions(run_in_worker=execute)
 
 
 class EngineTests(BackendKit, SynchronousTestCase):
-    """It keeps the contract of `IBackend`."""
+    """The SQLite backend conforms to `IBackend`."""
 
     factory = SQLiteFactory()
 
     def test_log_stays_short(self) -> None:
-        """SQLite's log is begun anew though there is always a view of the state before the last write."""
+        """SQLite's WAL is truncated even though a read transaction is open during every write."""
         self.patch(engine, "LOG_BYTES", 100_000)
         view = self.view()
         for number in range(100):
@@ -39,25 +39,25 @@ class EngineTests(BackendKit, SynchronousTestCase):
 
 
 class LogTests(WALKit, SynchronousTestCase):
-    """It keeps the contract of `IWAL`."""
+    """The SQLite WAL conforms to `IWAL`."""
 
     factory = SQLiteLogFactory()
 
     def make(self):
         self.directory = os.path.abspath(self.mktemp())
-        return self.factory.create(LocalFiles(), self.directory, b"whose", KEEPING)
+        return self.factory.create(LocalFiles(), self.directory, b"whose", LOG_OPTIONS)
 
     def open_again(self, wal, index, term):
-        return self.factory.open(LocalFiles(), self.directory, index, term, KEEPING)
+        return self.factory.open(LocalFiles(), self.directory, index, term, LOG_OPTIONS)
 
     def test_in_use(self) -> None:
-        """A log that is open cannot be opened again, which is told as the member expects it."""
+        """Checking a locked WAL raises a `WALError` caused by `BlockingIOError`, as the member expects."""
         error = self.assertRaises(WALError, self.factory.check_free, LocalFiles(), self.directory)
         self.assertIsInstance(error.__cause__, BlockingIOError)
 
 
 class LimitTests(ApplierKit, SynchronousTestCase):
-    """It keeps the contract of `IApplier`, and refuses what is too long."""
+    """`ValueLimit` conforms to `IApplier` and rejects oversized values."""
 
     def make(self, following):
         return ValueLimit(following, 4000)

@@ -1,4 +1,4 @@
-"""The transport keeps the contract on real sockets, whose connections the test can break and hold up."""
+"""Conformance tests for the Unix transport, on real sockets that the tests can disconnect and stall."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ reactor: Any = installed_reactor
 
 
 class _Held(ProtocolWrapper):
-    """An end of a connection that reads nothing while its member is stalled."""
+    """A protocol wrapper that stops reading while its member is stalled."""
 
     def connectionMade(self) -> None:
         super().connectionMade()
@@ -42,7 +42,7 @@ class _Holding(WrappingFactory):
 
 
 class TroubledNetwork(UnixNetwork):
-    """The network of one member, with troubles that all members share."""
+    """One member's network, with injected partitions and stalls that are shared by all members."""
 
     def __init__(self, directory: str, url: str, cut: set[frozenset[str]], stalled: set[str]) -> None:
         super().__init__(reactor, directory, [url])
@@ -56,7 +56,7 @@ class TroubledNetwork(UnixNetwork):
         return _Endpoint(self, super().endpoint(url), frozenset((self.url, url)))
 
     def read_or_not(self, end: _Held) -> None:
-        """Have an end read, unless its member is stalled."""
+        """Pause reading on a connection if its member is stalled, and resume it otherwise."""
         if self.url in self.stalled:
             end.transport.pauseProducing()
         else:
@@ -75,13 +75,11 @@ class _Endpoint:
 
 
 class TransportTests(PeerTransportKit, SynchronousTestCase):
-    """It keeps the contract of `IPeerTransport`."""
+    """The Unix socket transport conforms to `IPeerTransport`."""
 
     def setUp(self) -> None:
         self.clock = SimulatedClock()
-        self.sockets = (
-            tempfile.TemporaryDirectory()
-        )  # a socket's path may have hardly more than 100 characters
+        self.sockets = tempfile.TemporaryDirectory()  # socket paths are limited to about 100 characters
         self.cut: set[frozenset[str]] = set()
         self.stalled: set[str] = set()
         self.networks: list[TroubledNetwork] = []
