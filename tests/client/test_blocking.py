@@ -1,4 +1,4 @@
-"""Calls whose answer has many messages, on a socket whose other end is the test's."""
+"""The blocking client, on a socket whose server end the test controls."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def trailers(status: bytes, text: bytes = b"") -> bytes:
 
 
 def message(text: bytes) -> bytes:
-    """With gRPC's prefix."""
+    """Add the gRPC length prefix to a message."""
     return b"\0" + len(text).to_bytes(4, "big") + text
 
 
@@ -72,7 +72,7 @@ class StreamTests(SynchronousTestCase):
         self.assertEqual([b"one", b"", b"three"], list(self.stream))
 
     def test_nothing_yet(self) -> None:
-        """Who waits for a moment only is told of nothing, and can wait again."""
+        """A receive that times out returns no messages and can be repeated."""
         self.assertEqual([], self.stream.receive(0.001))
         self.server.sendall(HEAD + frame(DATA, 0, 1, message(b"late")))
         self.assertEqual([b"late"], self.stream.receive(5.0))
@@ -86,7 +86,7 @@ class StreamTests(SynchronousTestCase):
         self.assertRaises(ServerFaultError, self.stream.receive)
 
     def test_more_room(self) -> None:
-        """A stream longer than its window goes on: the server is told of more room."""
+        """The client sends window updates, so a stream can outgrow its initial window."""
         self.stream._taken = WINDOW_MAX // 4
         self.server.recv(1 << 16)
         self.server.sendall(HEAD + frame(DATA, 0, 1, message(b"x")))

@@ -29,7 +29,7 @@ from twistedetcd.testing.channel import PUT, RANGE, ChannelKit
 
 
 class ConformanceTests(ChannelKit, SynchronousTestCase):
-    """It is a channel."""
+    """The network channel conforms to `IChannel`."""
 
     def make(self, methods: Mapping[bytes, Method]) -> IChannel:
         self.servers = Servers()
@@ -46,10 +46,10 @@ class ConformanceTests(ChannelKit, SynchronousTestCase):
 
 
 class EndpointTests(ChannelCase):
-    """Which member is asked."""
+    """Endpoint selection."""
 
     def test_in_turn(self) -> None:
-        """All that are up, one after the other."""
+        """RPCs go to all available endpoints in round-robin order."""
         self.answered(self.call())
         self.asked.clear()
         for _ in range(6):
@@ -58,7 +58,7 @@ class EndpointTests(ChannelCase):
         self.assertEqual(self.members()[:3], self.members()[3:])
 
     def test_down(self) -> None:
-        """Nobody waits for one that is down; it gets calls again once it is back."""
+        """An endpoint that is down is skipped, and is used again once it is back."""
         self.servers.stop(2)
         for _ in range(3):
             self.answered(self.call())
@@ -70,7 +70,7 @@ class EndpointTests(ChannelCase):
         self.assertIn(2, self.members())
 
     def test_frozen(self) -> None:
-        """One that says nothing any more costs one call; the others are asked meanwhile."""
+        """An unresponsive endpoint fails one RPC; later RPCs go to the others."""
         self.answered(self.call())
         self.servers.network.stall(2)
         outcomes = [self.call(PUT, 0.5).addBoth(lambda got: isinstance(got, Failure)) for _ in range(3)]
@@ -80,18 +80,18 @@ class EndpointTests(ChannelCase):
         self.assertEqual(1, sum(map(self.successResultOf, outcomes)))
 
     def test_none_up(self) -> None:
-        """A call waits for the first that is up, but not longer than its time; the text says who is not."""
+        """An RPC waits for an endpoint until its timeout; the error names the unreachable ones."""
         self.servers.stop_all()
         lost = self.call(PUT, 3.0)
         kept = self.call(PUT, 30.0)
         error = self.error(lost, UnsentError, 3.1)
-        for text in ("within 3 s", "member:1 is not reached", "member:3 is not reached", "refused"):
+        for text in ("within 3 s", "cannot connect to member:1", "cannot connect to member:3", "refused"):
             self.assertIn(text, str(error))
         self.start(3)
         self.answered(kept, 10.0)
 
     def test_hung_up(self) -> None:
-        """One that hangs up after a while is dialed again at once, whatever was before."""
+        """A long-lived connection that closes is redialed immediately, regardless of earlier failures."""
         self.servers.stop(1)
         self.channel = self.open(1)
         self.error(self.call(), UnsentError, 14.0)
@@ -101,7 +101,7 @@ class EndpointTests(ChannelCase):
         self.answered(self.call(), 0.1)
 
     def test_hangs_up_always(self) -> None:
-        """One that hangs up again and again is not dialed without a pause."""
+        """An endpoint that keeps closing its connections is redialed only after a delay."""
         self.channel = self.open(1)
         self.answered(self.call())
         for _ in range(100):
@@ -146,7 +146,7 @@ class EndpointTests(ChannelCase):
         del self.servers.ports[1]
 
     def test_members_later(self) -> None:
-        """A member that does not tell the members, since it stops itself, is no reason not to ask again."""
+        """Endpoint sync continues after a stopping member fails the member list request."""
         self.answers[MEMBER_LIST] = refusing(*[StoppedError()] * 999)
         self.channel = self.open(1, sync_seconds=60.0)
         self.answered(self.call())
@@ -181,7 +181,7 @@ class EndpointTests(ChannelCase):
 
 
 class RetryTests(ChannelCase):
-    """Calls that are made again, and calls that are not."""
+    """Retries."""
 
     def test_learner(self) -> None:
         """A learner refuses most calls: the others are asked; if there are none, that is the outcome."""
@@ -193,7 +193,7 @@ class RetryTests(ChannelCase):
         self.error(self.call(), NotSupportedForLearnerError)
 
     def test_refused(self) -> None:
-        """What a member refused before it did anything is asked again, until the time is over."""
+        """An RPC that was rejected before execution is retried until its deadline."""
         for refusal in (NoLeaderError(), TooManyRequestsError()):
             self.answers[PUT] = refusing(*[refusal] * 5)
             self.answered(self.call())
@@ -203,7 +203,7 @@ class RetryTests(ChannelCase):
             self.assertLess(len(self.asked), 60)
 
     def test_lost(self) -> None:
-        """A read that loses its connection is made again; of a write nobody knows, so it is not."""
+        """After a lost connection a read is retried, but a write is not: its outcome is unknown."""
         self.answered(self.call(RANGE))
         for member in (1, 2, 3):
             self.answers[member] = silent
@@ -218,14 +218,14 @@ class RetryTests(ChannelCase):
         self.assertEqual(1, [path for _, path in self.asked].count(PUT))
 
     def test_late(self) -> None:
-        """A member that does not answer in time: the text says who, and that nothing is known."""
+        """A timeout error names the member and says that the outcome is not known."""
         self.answers[PUT] = silent
         call = self.call(PUT, 3.0)
         self.clock.advance(2.9)
         self.assertNoResult(call)
         error = self.error(call, UnansweredError, 0.2)
         self.assertIs(Code.DEADLINE_EXCEEDED, error.code)
-        self.assertRegex(str(error), "^member:[123] has not answered .* not known$")
+        self.assertRegex(str(error), "^member:[123] did not respond .* not known$")
 
     def test_at_most_once(self) -> None:
         """Whatever happens on the way, no write is carried out twice, and what succeeded was carried out."""
@@ -271,10 +271,10 @@ class RetryTests(ChannelCase):
 
 
 class ArgumentTests(SynchronousTestCase):
-    """What a channel is made of."""
+    """Constructor arguments."""
 
     def test_endpoints(self) -> None:
-        """Endpoints that are none are refused when it is made."""
+        """The constructor rejects invalid endpoints."""
         servers = Servers()
         self.assertRaises(ValueError, servers.channel, [])
         self.assertRaises(ValueError, servers.channel, [""])

@@ -1,4 +1,4 @@
-"""Calls that last, on a channel over the network."""
+"""Streaming RPCs on the network channel."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from twistedetcd.testing.channel import WATCH
 
 
 class StreamTests(ChannelCase):
-    """Calls that last."""
+    """Retries, metadata and limits of streaming RPCs."""
 
     def method(self, member: int, path: str) -> Method:
         if path != WATCH:
@@ -42,7 +42,7 @@ class StreamTests(ChannelCase):
         return watch, told
 
     def test_refused(self) -> None:
-        """As long as nothing came, it is begun elsewhere with the same requests."""
+        """Until its first response, a stream is retried on another endpoint with the same requests."""
         refusal = refusing(NotSupportedForLearnerError(), NoLeaderError())
         self.answers[WATCH] = refusal
         _, told = self.watch()
@@ -52,7 +52,7 @@ class StreamTests(ChannelCase):
         self.assertEqual([WatchResponse()], told)
 
     def test_refused_later(self) -> None:
-        """After a response it is not begun again, whatever the member says: the caller knows where it was."""
+        """After a response, a stream is never retried: only the caller knows where to resume."""
 
         def answer(call: Call, request: Any) -> None:
             call.send(b"")
@@ -65,7 +65,7 @@ class StreamTests(ChannelCase):
         self.assertEqual(1, len(self.asked))
 
     def test_lost(self) -> None:
-        """One that loses its connection has ended, whether there was an answer or not."""
+        """A lost connection ends a stream, whether or not it has had a response."""
         for answer in (silent, refusing()):
             self.answers[WATCH] = answer
             _, told = self.watch()
@@ -76,7 +76,7 @@ class StreamTests(ChannelCase):
             self.start(self.members()[-1])
 
     def test_leader(self) -> None:
-        """It may demand a member that knows a leader."""
+        """A stream can require that its member has a leader."""
         self.watch()
         self.channel = self.open(requires_leader=True)
         self.watch()
@@ -105,7 +105,7 @@ class StreamTests(ChannelCase):
         self.assertIs(Code.RESOURCE_EXHAUSTED, error.code)
 
     def test_none_up(self) -> None:
-        """It waits for a member as long as any call."""
+        """A stream waits for an endpoint as long as a unary RPC does."""
         self.servers.stop_all()
         _, told = self.watch()
         self.clock.advance(CALL_SECONDS + 0.1)

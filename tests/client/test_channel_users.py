@@ -1,4 +1,4 @@
-"""Who a channel says it is: by a password, or by a certificate."""
+"""Channel authentication by password or client certificate."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class LoginTests(ChannelCase):
         self.assertEqual((1, [b"t.1"] * 6), (self.logins, self.tokens))
 
     def test_again(self) -> None:
-        """There is another one once the token is of no use; a few do, if the member goes on refusing."""
+        """A stale token causes a new login, up to a limit if the member keeps rejecting it."""
         for refusal in (InvalidAuthTokenError(), AuthOldRevisionError(), UserEmptyError()):
             self.answers.pop(PUT, None)
             self.answered(self.call())
@@ -61,7 +61,7 @@ class LoginTests(ChannelCase):
             self.assertLessEqual(self.logins - before, LOGINS_MAX + 2)
 
     def test_not_needed(self) -> None:
-        """Where nobody has to log in, calls go without a token."""
+        """With authentication disabled, RPCs carry no token."""
         self.answers[AUTHENTICATE] = refusing(AuthNotEnabledError())
         self.answered(self.call())
         self.answered(self.call())
@@ -78,12 +78,12 @@ class LoginTests(ChannelCase):
     def test_late(self) -> None:
         """A login that has no answer is tried again; a write that waits for it was not sent."""
         self.answers[AUTHENTICATE] = silent
-        self.assertIn("login of u", str(self.error(self.call(), UnsentError, CALL_SECONDS + 1)))
+        self.assertIn("cannot log in as u", str(self.error(self.call(), UnsentError, CALL_SECONDS + 1)))
         self.answers[AUTHENTICATE] = refusing(NoLeaderError(), TooManyRequestsError())
         self.answered(self.call())
 
     def test_less_time(self) -> None:
-        """Who waits for the login that another call began does not wait longer than it may."""
+        """An RPC that waits for another RPC's login keeps its own deadline."""
         self.answers[AUTHENTICATE] = silent
         patient = self.call(PUT, 60.0)
         self.clock.advance(0.1)
@@ -129,14 +129,14 @@ class TLSTests(ChannelCase):
         self.servers.start(1, {path.encode(): self.method(1, path) for path in METHODS}, options)
 
     def put(self, trusted: Authority, **options: str) -> Deferred[Any]:
-        """Make a call that needs that authority."""
+        """Make an RPC that trusts the given CA."""
         files = {"cert_file": "", "key_file": "", **options}
         tls = TLSOptions(trusted_ca_file=trusted.ca_file, protocols=(b"h2",), **files)
         self.channel = self.open(1, tls=tls)
         return self.call(PUT, 3.0)
 
     def test_certificate(self) -> None:
-        """Who shows a certificate is known by it, without a login."""
+        """A client certificate authenticates the user without a login."""
         self.serve(demands=True)
         cert_file, key_file = self.authority.issue("alice", cn="alice")
         self.answered(self.put(self.authority, cert_file=cert_file, key_file=key_file))

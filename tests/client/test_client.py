@@ -83,7 +83,7 @@ class KeyTests(ClientCase):
         verifyObject(IEtcdClient, self.client)
 
     def test_short_way(self) -> None:
-        """A get or a put within the process goes no way round, and ends as others do."""
+        """In-process gets and puts take the fast path, with the same results as the general path."""
         running = self.running
         channel = InProcessChannel(methods(running.member, 128), running.clock, member=running.member)
         client = EtcdClient(channel, running.clock)
@@ -145,19 +145,19 @@ class KeyTests(ClientCase):
             self.assertEqual(expected, prefix(start))
 
     def test_refused(self) -> None:
-        """A refusal is of the class that has the member's words; text is no key, which is told at once."""
+        """Server errors map to their classes; arguments of the wrong type raise `TypeError` immediately."""
         self.refusal(self.client.put(b"", b"1"), EmptyKeyError)
         lease: Any = self.result(self.client.lease(60))
-        wanted = f"give its id, {lease.id}"
+        wanted = f"pass its id, {lease.id}"
         for wrong, hint in (
-            (lambda: Key(b"a").value == "1", "say '1'.encode()"),
-            (lambda: Key(b"a").version < b"1", "a version is a number"),
+            (lambda: Key(b"a").value == "1", "use '1'.encode()"),
+            (lambda: Key(b"a").version < b"1", "a version must be a number"),
             (lambda: Key(b"a").lease == lease, wanted),
-            (lambda: Key(b"a").value >= b"1", "by ==, !=, < and > only"),
-            (lambda: self.client.txn([Key(b"a")], []), "has conditions, such as"),
-            (lambda: self.client.txn([True], []), "has conditions, such as"),
-            (lambda: self.client.txn(True, []), "has a list of conditions"),
-            (lambda: self.client.txn([], [Key(b"a").version == 0]), "has requests, such as"),
+            (lambda: Key(b"a").value >= b"1", "only be compared with ==, !=, < or >"),
+            (lambda: self.client.txn([Key(b"a")], []), "expects conditions, such as"),
+            (lambda: self.client.txn([True], []), "expects conditions, such as"),
+            (lambda: self.client.txn(True, []), "expects a list of conditions"),
+            (lambda: self.client.txn([], [Key(b"a").version == 0]), "expects requests, such as"),
             (lambda: put(b"a", b"1", lease), wanted),
             (lambda: self.client.put(b"a", b"1", lease), wanted),
         ):
@@ -219,10 +219,10 @@ class KeyTests(ClientCase):
 
 
 class PrefixTests(ClientCase):
-    """A client of some of the keys."""
+    """Prefixed clients."""
 
     def test_keys(self) -> None:
-        """It reaches no others, whatever range it names, and sees its own without their prefix."""
+        """No range reaches keys outside the prefix, and responses omit the prefix."""
         shop = self.client.prefixed(b"shop/")
         for key in (b"a", b"shop", b"shop/", b"shop0", b"z"):
             self.result(self.client.put(key, b"others"))
@@ -247,7 +247,7 @@ class PrefixTests(ClientCase):
             self.refusal(nothing, EmptyKeyError)
 
     def test_all(self) -> None:
-        """Locks, elections and leases are below it; closing it ends what is its own."""
+        """Locks, elections and leases use the prefix; closing the client stops only its own."""
         shop = self.client.prefixed(b"shop/")
         lock = self.result(shop.lock(b"L").acquire())
         self.assertTrue(self.result(self.client.lock(b"L").try_acquire()))
@@ -295,7 +295,7 @@ class WatchTests(ClientCase):
         return self.result(watch.next())
 
     def test_out_of_order(self) -> None:
-        """A server that tells a change twice, or late, is not believed."""
+        """A duplicate or out-of-order event fails the watch."""
         odd = _SlowChannel()
         watch = Watch(odd, Clock(), WatchCreateRequest(key=b"a", start_revision=5))
         told = [WatchResponse(events=[{"kv": {"key": b"a", "mod_revision": number}}]) for number in (6, 6)]
@@ -303,7 +303,7 @@ class WatchTests(ClientCase):
             odd.received(response)
         self.assertEqual(6, self.successResultOf(watch.next()).kv.mod_revision)
         error = self.failureResultOf(watch.next(), EtcdError).value
-        self.assertEqual("the server sent the changes 6 to 6 after 6", str(error))
+        self.assertEqual("watch events out of order: got revisions 6 to 6 after 6", str(error))
 
     def test_slow(self) -> None:
         """An application that takes no events costs bounded memory, and misses none."""
@@ -333,7 +333,7 @@ class WatchTests(ClientCase):
         self.refusal(following, StopAsyncIteration)
 
     def test_compacted(self) -> None:
-        """Who asks for what is forgotten is told; a mirror reads again, and tells what is different."""
+        """Watching a compacted revision fails; a mirror rereads the range and yields the differences."""
         for number in range(5):
             self.result(self.client.put(b"k", b"%d" % number))
         self.result(self.client.compact(5))
@@ -344,7 +344,7 @@ class WatchTests(ClientCase):
         self.assertEqual((b"4", Event.PUT), (first.kv.value, first.type))
         # Its watch is lost, and what happens meanwhile is compacted.
         assert mirror._watch is not None
-        mirror._watch._hang_up()
+        mirror._watch._close_stream()
         self.result(self.client.delete(b"k"))
         self.result(self.client.put(b"k2", b"new"))
         self.result(self.client.compact(self.running.store.revision))
@@ -391,7 +391,7 @@ class LeaseTests(ClientCase):
         self.result(lease.revoke())
 
     def test_lost(self) -> None:
-        """One that somebody else has revoked is over at the next renewal."""
+        """A lease that another client revoked ends at the next renewal."""
         lease = self.result(self.client.lease(6))
         other = self.result(self.client.lease(6))
         other.id = lease.id
@@ -401,7 +401,7 @@ class LeaseTests(ClientCase):
         self.refusal(self.client.put(b"a", b"1", lease.id), LeaseNotFoundError)
 
     def test_clock(self) -> None:
-        """Whatever clock a reactor has, a client goes by one that nobody sets, until it is closed."""
+        """Until it is closed, a client uses a monotonic clock, whatever the reactor's clock is."""
         before = set(threading.enumerate())
         client = EtcdClient(connect(reactor, ["127.0.0.1:1"]), reactor)
         self.assertAlmostEqual(since_boot(), client._clock.seconds(), places=0)
@@ -409,7 +409,7 @@ class LeaseTests(ClientCase):
         self.assertEqual(before, set(threading.enumerate()))
 
     def test_late(self) -> None:
-        """An answer counts from when its renewal was asked for, and the next renewal is due a third later."""
+        """The TTL counts from when the keepalive was sent; the next one is due a third of the TTL later."""
         clock, slow = Clock(), _SlowChannel()
         lease = Lease(slow, clock, 1, 9)
         clock.advance(0.9)
@@ -433,7 +433,7 @@ class LeaseTests(ClientCase):
         self.assertNoResult(lease.ended)
 
     def test_lock(self) -> None:
-        """One holder at a time, in the order of asking; who gives up leaves the queue."""
+        """A lock has one holder at a time, in request order; a cancelled waiter leaves the queue."""
         first = self.result(self.client.lock(b"L").acquire())
         self.assertFalse(self.result(self.client.lock(b"L").try_acquire()))
         impatient = self.client.lock(b"L").acquire()
@@ -471,7 +471,7 @@ class LeaseTests(ClientCase):
         self.assertEqual(0, self.result(self.client.range(*prefix(b"L"))).count)
 
     def test_lost_lock(self) -> None:
-        """One whose lease was lost can be taken again by the same object, whether it was released or not."""
+        """A lock whose lease was lost can be reacquired, whether or not it was released."""
         lock = self.client.lock(b"L")
         for _ in range(2):
             self.result(lock.acquire())
@@ -498,7 +498,7 @@ class LeaseTests(ClientCase):
         self.assertEqual(b"two", self.result(observing.__anext__()).value)  # type: ignore[arg-type]
 
     def test_program_ends(self) -> None:
-        """Python closes coroutines that still wait: then they let go at once, and disturb nobody."""
+        """Coroutines that are closed while waiting release their resources at once, without errors."""
 
         async def lead() -> None:
             async with self.client.lock(b"held"), await self.client.lease(5):
@@ -518,7 +518,7 @@ class LeaseTests(ClientCase):
         self.assertEqual(0, self.result(self.client.range(*prefix(b"held"))).count)
 
     def test_closed(self) -> None:
-        """After the end everything that waits has heard of it, and no timer is left."""
+        """Closing the client notifies every waiter and leaves no timers."""
         lease = self.result(self.client.lease(60))
         watch = self.client.watch(b"a")
         waiting, locked = watch.next(), self.client.lock(b"L")
@@ -529,7 +529,7 @@ class LeaseTests(ClientCase):
         self.successResultOf(lease.ended)
 
     def test_closed_with_lock(self) -> None:
-        """A client that is closed leaves its locks to others, those of its parts, too."""
+        """Closing a client releases its locks, including those of its prefixed clients."""
         other = EtcdClient(
             InProcessChannel(methods(self.running.member, 128), self.running.clock), self.running.clock
         )

@@ -110,7 +110,7 @@ class CallTests(ConnectionCase):
         self.assertEqual([1, 2], [self.successResultOf(call).count for call in (one, other)])
 
     def test_refused(self) -> None:
-        """A refusal is of the class that has its words, with its code; the connection goes on."""
+        """A server error maps to its class and code, and the connection stays usable."""
         refused, strange, answered = (self.connection.call(RANGE, RangeRequest()) for _ in range(3))
         text = EmptyKeyError.message.replace(" ", "%20").encode()
         self.connection.dataReceived(
@@ -123,7 +123,7 @@ class CallTests(ConnectionCase):
         self.assertEqual(1, self.successResultOf(answered).count)
 
     def test_reset(self) -> None:
-        """A stream that the server refuses was not looked at; of others that it resets nobody knows."""
+        """A refused stream is unsent; any other reset leaves the outcome unknown."""
         refused, cut, answered = (self.connection.call(PUT, PutRequest()) for _ in range(3))
         self.connection.dataReceived(reset(1, 7) + reset(3, 2) + answer(5, RangeResponse()) + reset(5, 0))
         self.why(refused, UnsentError)
@@ -131,14 +131,14 @@ class CallTests(ConnectionCase):
         self.successResultOf(answered)
 
     def test_metadata(self) -> None:
-        """Who calls, and how long it waits, goes with the call."""
+        """The auth token and the timeout are sent as request headers."""
         self.connection.call(RANGE, RangeRequest(), 2.5, [(b"token", b"abc.1")]).addErrback(lambda _: None)
         [sent] = self.sent(HEADERS)
         self.assertIn(b"abc.1", sent.payload)
         self.assertIn(b"grpc-timeout\x052500m", sent.payload)
 
     def test_given_up(self) -> None:
-        """The server is told when nobody waits any more; what it still answers is dropped."""
+        """Cancelling an RPC resets its stream, and a late response is dropped."""
         call = self.connection.call(RANGE, RangeRequest())
         call.cancel()
         self.failureResultOf(call, CancelledError)
@@ -155,7 +155,7 @@ class CallTests(ConnectionCase):
 
 
 class StreamTests(ConnectionCase):
-    """A call that lasts."""
+    """Streaming RPCs."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -174,7 +174,7 @@ class StreamTests(ConnectionCase):
         self.assertEqual([7, 7], [one.watch_id for one in self.received])
 
     def test_ended_while_told(self) -> None:
-        """It may be given up by whoever is told, who hears no more then."""
+        """The response callback may cancel the stream, and then gets no more responses."""
         told = []
 
         def stop(response: Any) -> None:
@@ -209,7 +209,7 @@ class StreamTests(ConnectionCase):
 
 
 class WindowTests(ConnectionCase):
-    """The server is sent what it has room for."""
+    """Flow control of requests."""
 
     def test_waits(self) -> None:
         """A request of any length waits for room, and others do not wait for it longer than they must."""
@@ -267,7 +267,7 @@ class WindowTests(ConnectionCase):
         """The server says how many calls it takes at a time."""
         self.connection.dataReceived(settings((3, 1)))
         first, second = (self.connection.call(PUT, PutRequest()) for _ in range(2))
-        self.assertIn("no more calls", self.why(second, UnsentError))
+        self.assertIn("too many concurrent streams", self.why(second, UnsentError))
         self.connection.dataReceived(answer(1, RangeResponse()))
         self.successResultOf(first)
         self.assertTrue(self.connection.has_room)
@@ -289,7 +289,7 @@ class GoawayTests(ConnectionCase):
         self.assertTrue(self.transport.disconnecting)
 
     def test_retired(self) -> None:
-        """This side may do the same."""
+        """The client can also drain a connection."""
         call = self.connection.call(PUT, PutRequest())
         self.connection.retire()
         self.assertFalse(self.transport.disconnecting)
@@ -323,12 +323,12 @@ class FaultTests(ConnectionCase):
             (b"\xff\xff\xff" + bytes(6), "a frame of 16777215 bytes"),
             (data(1, b"x"), "DATA before HEADERS"),
             (headers(9, HEAD), "idle stream 9"),
-            (headers(1, HEAD) * 2, "HEADERS inside"),
-            (headers(1, HEAD[1:]), "without its status"),
+            (headers(1, HEAD) * 2, "trailers without END_STREAM"),
+            (headers(1, HEAD[1:]), "no :status header"),
             (frame(HEADERS, 0, 1) + settings(), "interrupted"),
             (frame(HEADERS, 4, 1, b"\x80"), "index 0"),
-            (frame(PUSH_PROMISE, 4, 1), "switched off"),
-            (headers(1, HEAD) + data(1, bytes(16384), end=False) * 65, "beyond the window"),
+            (frame(PUSH_PROMISE, 4, 1), "push is disabled"),
+            (headers(1, HEAD) + data(1, bytes(16384), end=False) * 65, "exceeds the stream window"),
         ):
             with self.subTest(reason):
                 self.setUp()
@@ -337,18 +337,21 @@ class FaultTests(ConnectionCase):
     def test_too_long(self) -> None:
         """A message that is too long is refused by its prefix; the text says what helps."""
         prefix = b"\0" + (BYTES_MAX + 1).to_bytes(4, "big")
-        self.assertIn("ask for less", self.refused(headers(1, HEAD) + data(1, prefix, end=False)))
+        self.assertIn("request less data", self.refused(headers(1, HEAD) + data(1, prefix, end=False)))
 
     def test_answers(self) -> None:
-        """Answers that are none fail their own call only."""
+        """A malformed response fails only its own RPC."""
         for stream, (said, reason) in enumerate(
             (
-                (lambda id: headers(id, HEAD) + data(id, message(b"", 1), end=False), "compresses"),
-                (lambda id: headers(id, HEAD) + data(id, message(b"\xff"), end=False), "no RangeResponse"),
-                (lambda id: headers(id, HEAD) + data(id, b"\0"), "no status"),
+                (lambda id: headers(id, HEAD) + data(id, message(b"", 1), end=False), "compressed"),
+                (
+                    lambda id: headers(id, HEAD) + data(id, message(b"\xff"), end=False),
+                    "not a valid RangeResponse",
+                ),
+                (lambda id: headers(id, HEAD) + data(id, b"\0"), "without a gRPC status"),
                 (lambda id: headers(id, HEAD) + data(id, b"\0", end=False) + trailers(id), "middle of a"),
                 (lambda id: headers(id, [(b":status", b"404")]), "HTTP status 404 with content type none"),
-                (lambda id: headers(id, [(b":status", b"200")], True), "no answer of an etcd"),
+                (lambda id: headers(id, [(b":status", b"200")], True), "not a gRPC response"),
             )
         ):
             with self.subTest(reason):
@@ -407,16 +410,16 @@ class DamagedTests(ConnectionCase):
 
 
 class StrangerTests(ConnectionCase):
-    """A server that is no etcd, or expects TLS, is told from others by its first bytes."""
+    """A server that is not etcd, or expects TLS, is recognized by its first bytes."""
 
     greeting = b""
 
     def test_first_bytes(self) -> None:
-        """The text says what it is."""
+        """The error describes the protocol mismatch."""
         for said, reason in (
             (
                 b"HTTP/1.1 400 Bad Request\r\n",
-                "does not speak HTTP/2, so it is no etcd; it says b'HTTP/1.1 400",
+                "does not speak HTTP/2 (it sent b'HTTP/1.1 400",
             ),
             (b"\x15\x03\x01\0\x02\x02\x16", "expects TLS"),
             (frame(PING, 0, 0, bytes(8)), "does not speak HTTP/2"),
@@ -428,17 +431,17 @@ class StrangerTests(ConnectionCase):
                 self.assertIn(reason, self.connection.fault)
 
     def test_hung_up(self) -> None:
-        """So does a server that hangs up without a word: many do so on a client that has TLS, or has none."""
+        """If the server closes before sending anything, the error suggests a TLS mismatch."""
         self.connection.connectionLost(Failure(ConnectionDone()))
-        self.assertIn("perhaps its URL begins with https://", self.connection.fault)
+        self.assertIn("check whether the endpoint needs https://", self.connection.fault)
         self.setUp()
 
 
 class KeepaliveTests(ConnectionCase):
-    """A silent server is asked whether it is there."""
+    """Keepalive pings."""
 
     def test_answers(self) -> None:
-        """One that answers is kept."""
+        """The connection stays open while the server acknowledges pings."""
         call = self.connection.call(RANGE, RangeRequest())
         for _ in range(3):
             self.sent()
@@ -450,14 +453,14 @@ class KeepaliveTests(ConnectionCase):
         call.addErrback(lambda _: None)
 
     def test_silent(self) -> None:
-        """One that does not is given up."""
+        """The connection is closed if a ping times out."""
         call = self.connection.call(RANGE, RangeRequest())
         self.clock.advance(PING_SECONDS_MIN)
         self.clock.advance(SILENCE_SECONDS)
-        self.assertIn("silent", self.why(call, UnansweredError))
+        self.assertIn("ping timed out", self.why(call, UnansweredError))
 
     def test_late(self) -> None:
-        """After a call without an answer the server is asked at once, but not more often than it bears."""
+        """An RPC timeout triggers an immediate ping, subject to the minimum ping interval."""
         late = self.connection.call(RANGE, RangeRequest(), 1.0)
         self.clock.advance(1.0)
         self.assertIs(Code.DEADLINE_EXCEEDED, self.failureResultOf(late, UnansweredError).value.code)
@@ -470,14 +473,14 @@ class KeepaliveTests(ConnectionCase):
         self.assertEqual(([], ""), (self.sent(PING), self.connection.fault))
 
     def test_frozen(self) -> None:
-        """If it does not answer that either, it is given up, though there are no calls."""
+        """If the ping after an RPC timeout also times out, even an idle connection is closed."""
         self.connection.call(RANGE, RangeRequest(), 1.0).addErrback(lambda _: None)
         self.clock.advance(1.0)
         self.clock.advance(SILENCE_SECONDS)
-        self.assertIn("silent", self.connection.fault)
+        self.assertIn("ping timed out", self.connection.fault)
 
     def test_rounded(self) -> None:
-        """A moment that no number can name exactly is passed all the same."""
+        """Floating-point rounding of a keepalive deadline does not cause an endless loop."""
         for begun in (0.1, 0.7, 1.1, 49.19, 1e6 + 0.3):
             self.clock.advance(begun)
             call = self.connection.open(RANGE, list)

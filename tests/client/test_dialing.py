@@ -25,14 +25,14 @@ ANY = TLSOptions(cert_file="", key_file="", protocols=(b"h2",))
 
 
 class Socket(StringTransport):
-    """As TLS wants one."""
+    """A transport that TLS can wrap."""
 
     def setTcpNoDelay(self, enabled: bool) -> None:
         """Nothing is delayed."""
 
 
 class EndpointTests(SynchronousTestCase):
-    """What people write."""
+    """Endpoint parsing."""
 
     def test_read(self) -> None:
         """A host and a port, with http, https or neither in front."""
@@ -40,7 +40,7 @@ class EndpointTests(SynchronousTestCase):
         self.assertEqual(Target("https", "::1", 1), parse_endpoint("https://[::1]:1/"))
 
     def test_refused(self) -> None:
-        """Anything else is none."""
+        """Malformed endpoints are rejected."""
         for text in ("", "a", "a:", ":1", "[]:1", "a:65536", "a:-1", "a:²", "unix://a:1", "http://a:1/b"):
             self.assertRaises(ValueError, parse_endpoint, text)
 
@@ -92,7 +92,7 @@ class DialerTests(SynchronousTestCase):
             self.assertTrue(self.met(Target(scheme, "m6", 2379), tls).startswith(expected), (scheme, tls))
 
     def test_refused(self) -> None:
-        """Nobody listens there, or there is no such host."""
+        """A refused connection or an unknown host fails with `UnsentError`."""
         dialing = self.dial(Target("", "m6", 2379))
         self.reactor.tcpClients[0][2].clientConnectionFailed(None, Failure(ConnectionRefusedError()))
         self.reactor.advance(1.0)
@@ -100,7 +100,7 @@ class DialerTests(SynchronousTestCase):
         self.assertIn("not known", str(self.failureResultOf(self.dial(Target("", "z", 1)), UnsentError)))
 
     def test_silent(self) -> None:
-        """Nobody answers in time."""
+        """A connection attempt times out."""
         dialing = self.dial(Target("", "m6", 2379))
         self.reactor.advance(2.0)
         self.assertIn("within 2 s", str(self.failureResultOf(dialing, UnsentError).value))
@@ -112,8 +112,8 @@ class DialerTests(SynchronousTestCase):
         self.reactor.advance(2.0)
 
     def test_no_etcd(self) -> None:
-        """Somebody answers who does not speak HTTP/2, or says nothing until the time is over."""
-        for said, reason in ((b"220 smtp ready\r\n", "no etcd"), (b"", "within 2 s")):
+        """Dialing fails if the server does not speak HTTP/2 or sends nothing before the timeout."""
+        for said, reason in ((b"220 smtp ready\r\n", "check that the endpoint is etcd"), (b"", "within 2 s")):
             dialing = self.dial(Target("", "m6", 2379))
             transport = Socket()
             protocol = self.reactor.tcpClients.pop()[2].buildProtocol(None)
@@ -129,6 +129,6 @@ class DialerTests(SynchronousTestCase):
         self.assertEqual([], self.reactor.getDelayedCalls())
 
     def test_files(self) -> None:
-        """Files of TLS that cannot be read are told before anybody is dialed."""
+        """Unreadable TLS files are reported before any connection is attempted."""
         options = TLSOptions(cert_file="", key_file="", trusted_ca_file="/nowhere")
         self.assertRaises(TLSFileError, Dialer, self.reactor, options)

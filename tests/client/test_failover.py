@@ -1,4 +1,4 @@
-"""An application goes on while its cluster does not: watches, leases and locks through every fault."""
+"""Watches, leases and locks keep working through cluster faults."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def break_things(cluster: SimulatedCluster, random: Random) -> None:
 
 
 class FailoverTests(SynchronousTestCase):
-    """Three members that crash, stand still and lose each other."""
+    """Three members that crash, freeze and are partitioned."""
 
     def run_seed(self, seed: int) -> None:
         cluster = SimulatedCluster(3, seed=seed)

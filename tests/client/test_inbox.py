@@ -1,4 +1,4 @@
-"""What a client hears, as a state machine."""
+"""The blocking client's response parser."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class InboxTests(SynchronousTestCase):
         self.assertEqual(window + 5, self.inbox.window)
 
     def test_goaway(self) -> None:
-        """A server that hangs up is told in its own words."""
+        """GOAWAY raises an error that includes the server's reason."""
         data = frame(GOAWAY, 0, 0, bytes(8) + b"too_many_pings")
         self.assertIn("too_many_pings", str(self.assertRaises(ServerFaultError, self.inbox.receive, data)))
 

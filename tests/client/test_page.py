@@ -1,4 +1,4 @@
-"""What docs/client.md says is so: its programs run in turn, and print what stands beside them."""
+"""The programs in docs/client.md run in order and print the documented output."""
 
 from __future__ import annotations
 

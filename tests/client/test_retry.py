@@ -43,7 +43,7 @@ class AfterTests(SynchronousTestCase):
     """What follows a failure."""
 
     def test_told(self) -> None:
-        """A member's words say whether it has done anything; the code does not."""
+        """An error's message, not its code, determines whether the request may have been executed."""
         for code, text, write, read in TOLD:
             error = EtcdError.told(code, text)
             self.assertIs(write, after(error, PUT, False, True), text)
@@ -64,7 +64,7 @@ class AfterTests(SynchronousTestCase):
             self.assertIs(REPEAT, after(UnsentError("x"), path, False, True))
 
     def test_certificate(self) -> None:
-        """Who cannot log in only repeats what a change of users has crossed."""
+        """Without a password, the only auth error that is retried is an old auth revision."""
         for text, following in (
             ("etcdserver: revision of auth store is old", REPEAT),
             ("etcdserver: invalid auth token", FAIL),
@@ -82,7 +82,7 @@ class ReadTests(SynchronousTestCase):
             self.assertFalse(METHODS[path].client_streaming or METHODS[path].server_streaming, path)
 
     def test_transactions(self) -> None:
-        """A transaction reads if all does that is in it, at any depth and on either side."""
+        """A transaction is read-only if all its operations are, at any depth and in both branches."""
         read = RequestOp(request_range=RangeRequest(key=b"a"))
         put = RequestOp(request_put={"key": b"a"})
         for txn, reads in (

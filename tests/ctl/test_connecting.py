@@ -45,7 +45,7 @@ class ConnectingTests(SynchronousTestCase):
             (("a:1",), {"cert": "c"}, 128, both),
             (("a:1",), {"cacert": "/no/such"}, 128, missing),
             (("a:1",), {"cert": "/no/such", "key": "k"}, 128, missing),
-            (("a",), {}, 1, "'a' is no HOST:PORT"),
+            (("a",), {}, 1, "invalid endpoint 'a': expected HOST:PORT"),
         ):
             with self.assertRaises(CommandError) as caught:
                 self.channel(*endpoints, **settings)

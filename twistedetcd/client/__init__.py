@@ -1,13 +1,12 @@
 """
-client: what applications call, and the way to the members over the network.
+An etcd client for Twisted applications, and its gRPC transport.
 
-- ``client``: keys, transactions (``txn``, ``stm``), watches (``watch``, ``mirror``), leases, locks and
-  elections (``queue``), on any `IChannel`; ``prefixed`` is one for a part of the keys;
-- ``channel``: the one over the network, with ``balancer``, ``retry`` and ``login``;
-- ``connection``, ``http2``, ``headers``, ``dialing``: one connection of it;
-- ``inbox``, ``blocking``: calls without a reactor.
+- ``client``: the high-level API over any `IChannel`: keys, transactions (``txn``, ``stm``), watches
+  (``watch``, ``mirror``), leases, locks and elections (``queue``), and key namespaces (``prefixed``).
+- ``channel``: the network channel, with load balancing (``balancer``), ``retry`` and ``login``.
+- ``connection``, ``http2``, ``headers``, ``dialing``: a single gRPC connection.
+- ``blocking``, ``inbox``: a synchronous client that needs no reactor.
 
-Yours to change: what an application would like to be easier.
-With care: ``retry``, where a wrong row makes a write happen twice.
-Never: an import of ``api`` or ``server``; a member is reached by its API.
+A write is retried only if it was certainly not applied; a wrong rule in ``retry`` could apply it twice.
+This package reaches members only through etcd's API and never imports ``api`` or ``server``.
 """

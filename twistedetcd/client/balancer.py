@@ -1,8 +1,8 @@
 """
-Keeps connected to all endpoints of a cluster, and hands out the connections in turn (gRPC's round robin).
+Round-robin load balancing over persistent connections to all endpoints of a cluster.
 
-An endpoint that is not reached is tried again after a pause that doubles, and differs between clients, lest
-all of them come back at the same time.
+An unreachable endpoint is redialed about once a second, with jitter so that clients do not all reconnect at
+the same time.
 """
 
 from __future__ import annotations
@@ -23,46 +23,46 @@ from twistedetcd.client.waiting import Waiting
 from twistedetcd.errors import EtcdError
 
 PAUSE_SECONDS = 1.0
-"""Between the beginnings of two attempts to connect: so late a client notices that a member is back."""
+"""Interval between connection attempts, and therefore the delay in noticing that a member is back."""
 JITTER = 0.2
-"""By which part of itself a pause is longer or shorter, at most."""
+"""The largest fraction by which jitter lengthens or shortens a delay."""
 
 
 class Dial(Protocol):
-    """Connects to a server, as `twistedetcd.client.dialing.Dialer.connect`; raises `EtcdError`."""
+    """A function that connects to an endpoint or raises `EtcdError`, such as ``Dialer.connect``."""
 
     async def __call__(self, target: Target) -> Connection: ...
 
 
 def jittered(seconds: float, jitter: Callable[[], float]) -> float:
-    """A pause of about so many seconds; ``jitter`` is a `random.random`."""
+    """Return ``seconds`` varied randomly by up to `JITTER`.  ``jitter`` behaves like `random.random`."""
     return seconds * (1 + JITTER * (2 * jitter() - 1))
 
 
 class Endpoint:
     """
-    One endpoint, while it belongs to the cluster.
+    The connection state of one cluster endpoint.
 
     Attributes:
-        target: Where it is.
-        connection: The one that takes new calls, if there is one.
-        fault: Why there is none.
+        target: The endpoint's address.
+        connection: The connection that accepts new RPCs, or ``None`` while disconnected.
+        fault: The reason why the endpoint is disconnected.
     """
 
     def __init__(self, target: Target) -> None:
         self.target = target
         self.connection: Connection | None = None
-        self.fault = f"{target} has not answered yet"
+        self.fault = f"still connecting to {target}"
 
 
 class Balancer:
     """
-    The connections to a cluster.
+    A pool with one connection per cluster endpoint, used in round-robin order.
 
     Args:
-        dial: Makes one.
-        clock: For pauses.
-        jitter: A `random.random`.
+        dial: Opens a connection to an endpoint.
+        clock: Schedules reconnection attempts.
+        jitter: A source of randomness, such as `random.random`.
     """
 
     _log = Logger()
@@ -71,10 +71,10 @@ class Balancer:
         self._dial = dial
         self._clock = clock
         self._jitter = jitter
-        self._endpoints: list[Endpoint] = []  # the one whose turn it is in front
+        self._endpoints: list[Endpoint] = []  # least recently picked first
         self._connecting: dict[Endpoint, Deferred[None]] = {}
         self._connections: set[Connection] = set()
-        """All that are not gone yet; those that are retired, too."""
+        """All open connections, including those that are draining."""
         self._waiting: Waiting[None] = Waiting()
 
     def __len__(self) -> int:
@@ -82,17 +82,17 @@ class Balancer:
 
     @property
     def targets(self) -> list[Target]:
-        """Where the endpoints are."""
+        """The addresses of the current endpoints."""
         return [endpoint.target for endpoint in self._endpoints]
 
     @property
     def fault(self) -> str:
-        """Why endpoints are not reached."""
+        """The connection errors of all disconnected endpoints, joined into one message."""
         return "; ".join(endpoint.fault for endpoint in self._endpoints if endpoint.connection is None)
 
     def set_endpoints(self, targets: Iterable[Target]) -> None:
-        """Connect to these endpoints, and to no others; calls in progress at the others go on."""
-        wanted = {str(target): target for target in targets}  # which is the same with http:// and without
+        """Replace the set of endpoints.  RPCs in flight on removed endpoints are allowed to finish."""
+        wanted = {str(target): target for target in targets}  # str() omits the http:// scheme
         for endpoint in list(self._endpoints):
             if wanted.pop(str(endpoint.target), None) is None:
                 self._endpoints.remove(endpoint)
@@ -109,11 +109,11 @@ class Balancer:
     def _ended(self, failure: Failure, endpoint: Endpoint) -> None:
         del self._connecting[endpoint]
         if not failure.check(CancelledError, ConnectingCancelledError):
-            endpoint.fault = f"{endpoint.target} is not dialed any more: {failure.getErrorMessage()}"
+            endpoint.fault = f"stopped reconnecting to {endpoint.target}: {failure.getErrorMessage()}"
             self._log.failure("{fault}", failure, fault=endpoint.fault)
 
     async def _keep_connected(self, endpoint: Endpoint) -> None:
-        is_told = False
+        is_logged = False
         while True:
             began = self._clock.seconds()
             try:
@@ -124,16 +124,16 @@ class Balancer:
                 self._connections.add(connection)
                 connection.lost.addCallback(self._lost, connection)
                 endpoint.connection = connection
-                # In another turn, since whoever is told may close the channel, which ends this very function.
+                # Notify in a later reactor iteration: a waiter may close the channel, cancelling this task.
                 self._clock.callLater(0, self._waiting.tell, None)
                 await connection.retired
                 endpoint.connection, endpoint.fault = None, connection.fault
                 if self._clock.seconds() - began > PAUSE_SECONDS:
-                    is_told = False
-                    continue  # it was of use: perhaps its server just begins anew
-            if not is_told:
-                is_told = True
-                self._log.warn("An endpoint of etcd cannot be used: {fault}", fault=endpoint.fault)
+                    is_logged = False
+                    continue  # the connection worked for a while, so the server may just be restarting
+            if not is_logged:
+                is_logged = True
+                self._log.warn("etcd endpoint is unavailable; retrying: {fault}", fault=endpoint.fault)
             pause = jittered(PAUSE_SECONDS, self._jitter)
             await deferLater(self._clock, max(0.0, began + pause - self._clock.seconds()))
 
@@ -142,10 +142,10 @@ class Balancer:
 
     def pick(self, avoid: Container[Target]) -> tuple[Target, Connection] | None:
         """
-        Return the connection whose turn it is, and where it leads; ``None`` if there is none.
+        Return the next endpoint in round-robin order and its connection, or ``None`` if none is connected.
 
         Args:
-            avoid: Endpoints that are of no use.
+            avoid: Endpoints to skip.
         """
         found: tuple[Endpoint, Connection] | None = None
         for endpoint in self._endpoints:
@@ -163,11 +163,11 @@ class Balancer:
         return endpoint.target, connection
 
     def connected(self) -> Deferred[None]:
-        """Fires when another endpoint is reached."""
+        """Return a Deferred that fires the next time a connection to any endpoint is established."""
         return self._waiting.wait()
 
     async def close(self) -> None:
-        """Hang up, and dial no more; returns when all connections are gone."""
+        """Stop reconnecting, close all connections, and wait until they are closed."""
         self.set_endpoints(())
         connections = list(self._connections)
         for connection in connections:

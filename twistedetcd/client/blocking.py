@@ -1,4 +1,4 @@
-"""A client that blocks until there is an answer: for command lines and benchmarks."""
+"""A synchronous gRPC client for command-line tools and benchmarks."""
 
 from __future__ import annotations
 
@@ -38,16 +38,16 @@ def _connected(host: str, port: int, seconds: float) -> socket.socket:
 
 class Client:
     """
-    One connection to a server.
+    A blocking gRPC connection to one server.
 
     Args:
-        port: Where it listens.
-        timeout_seconds: How long to wait for the next bytes.
-        host: Of the server.
-        tls: Makes the connection a secure one.
+        port: The server's TCP port.
+        timeout_seconds: The timeout for each socket operation.
+        host: The server's hostname or IP address.
+        tls: The TLS context, or ``None`` for plaintext.
 
     Raises:
-        OSError: No server listens there, or the secure connection was refused.
+        OSError: The connection or the TLS handshake failed.
     """
 
     def __init__(
@@ -66,24 +66,24 @@ class Client:
         self._next_id = 1
         self._authority = f"[{host}]:{port}".encode() if ":" in host else f"{host}:{port}".encode()
         self.token = b""
-        """Goes with every call, unless it is empty."""
+        """The auth token sent with every RPC; empty to send none."""
         self._flush()
 
     def close(self) -> None:
         self._socket.close()
 
     def fileno(self) -> int:
-        """For a selector, which tells when there is something to be received."""
+        """Return the socket's file descriptor, for use with a selector."""
         return self._socket.fileno()
 
     def call(self, path: bytes, message: bytes) -> bytes:
         """
-        Make one call and wait for its answer.
+        Make a unary RPC and return the encoded response.
 
         Raises:
-            CallError: The status is not OK.
-            ServerFaultError: The connection is of no more use.
-            OSError: The same.
+            CallError: The gRPC status is not OK.
+            ServerFaultError: The server closed the connection or violated the protocol.
+            OSError: Socket I/O failed; the connection is unusable.
         """
         return next(self.call_each(path, [message]))
 
@@ -92,25 +92,27 @@ class Client:
 
     def stream(self, path: bytes, message: bytes, lasts: bool = False) -> Stream:
         """
-        Begin a call whose answer has many messages; no other call is made before it has ended.
+        Start a streaming RPC.  Make no other RPC on this connection until it ends.
 
         Args:
-            path: The method's.
-            message: The request.
-            lasts: Whether more requests may follow it.
+            path: The gRPC method path.
+            message: The first request, encoded.
+            lasts: Keep the stream open for further requests.
         """
         return Stream(self, path, message, lasts)
 
     def begin(self, path: bytes, message: bytes) -> None:
-        """Send one call; `finish` waits for its answer, and no other call is made before."""
+        """Send a unary request without waiting.  Call `finish` before making another RPC."""
         self.begin_each(path, [message])
 
     def begin_each(self, path: bytes, messages: Sequence[bytes]) -> range:
         """
-        Send some calls, few enough for the server's window; `answers` waits, and others may be sent before.
+        Send several unary requests, which must fit the server's flow-control window, without waiting.
+
+        Collect the responses with `answers`.  More requests may be sent in the meantime.
 
         Returns:
-            The ids of their streams, which their answers have, too.
+            The stream IDs of the requests, which also identify their responses.
         """
         block = self._headers(path)
         ids = range(self._next_id, self._next_id + 2 * len(messages), 2)
@@ -121,27 +123,22 @@ class Client:
 
     def answers(self) -> list[Answer]:
         """
-        Wait for the next bytes; return the answers that are complete with them.
+        Read from the socket once, and return the responses that the new data completes.
 
         Raises:
-            ServerFaultError: The connection is of no more use.
-            OSError: The same.
+            ServerFaultError: The server closed the connection or violated the protocol.
+            OSError: Socket I/O failed; the connection is unusable.
         """
         data = self._socket.recv(RECEIVE_BYTES)
         if not data:
-            raise ServerFaultError("the server hung up")
+            raise ServerFaultError("the server closed the connection")
         answers = self._inbox.receive(data)
         if self._inbox.out:
             self._flush()
         return answers
 
     def finish(self) -> bytes:
-        """
-        The answer to the call that was begun.
-
-        Raises:
-            As for `call`.
-        """
+        """Wait for and return the response to the RPC sent with `begin`.  Raises like `call`."""
         answers: list[Answer] = []
         while not answers:
             answers = self.answers()
@@ -152,10 +149,9 @@ class Client:
 
     def call_each(self, path: bytes, messages: Sequence[bytes], streams: int = 10) -> Iterator[bytes]:
         """
-        Make calls with messages of one size, ``streams`` at a time; their answers in the order they come.
+        Make one RPC per message, up to ``streams`` concurrently, and yield responses in arrival order.
 
-        Raises:
-            As for `call`.
+        All messages must have the same size.  Raises the same errors as `call`.
         """
         block = self._headers(path)
         first = self._next_id
@@ -169,16 +165,16 @@ class Client:
 
     def exchange(self, frames: Sequence[bytes], body_bytes: int, streams: int) -> Iterator[Answer]:
         """
-        Send requests that are frames already, as many at a time as ``streams`` and the window allow.
+        Send pre-framed requests as fast as ``streams`` and flow control allow, and yield the responses.
 
         Args:
-            frames: The requests; their stream ids must follow those used before.
-            body_bytes: How much of the window each one takes.
-            streams: How many may wait for their answers.
+            frames: The HTTP/2 frames of each request.  Stream IDs must continue from the last one used.
+            body_bytes: The flow-controlled size of each request.
+            streams: Maximum number of RPCs in flight.
 
         Raises:
-            ServerFaultError: The connection is of no more use.
-            OSError: The same.
+            ServerFaultError: The server closed the connection or violated the protocol.
+            OSError: Socket I/O failed; the connection is unusable.
         """
         inbox = self._inbox
         sent, done, total = 0, 0, len(frames)
@@ -199,7 +195,7 @@ class Client:
 
 
 class Stream:
-    """See `Client.stream`; iterate over it for all messages until the end."""
+    """A blocking streaming RPC, created by `Client.stream`.  Iterate over it to read all responses."""
 
     def __init__(self, client: Client, path: bytes, message: bytes, lasts: bool) -> None:
         self._client = client
@@ -209,15 +205,15 @@ class Stream:
         self._rest = b""
         self._taken = 0
         self.ended = False
-        """Whether the server has ended the call, without an error."""
+        """Whether the server has ended the RPC successfully."""
         self.send(message, lasts)
 
     def fileno(self) -> int:
-        """As `Client.fileno`."""
+        """Return the socket's file descriptor, for use with a selector."""
         return self._client.fileno()
 
     def send(self, message: bytes, lasts: bool = True) -> None:
-        """Send another request, of at most a frame's length; the last one unless ``lasts``."""
+        """Send a request that fits in one frame, then half-close the stream unless ``lasts`` is true."""
         body = b"\0" + len(message).to_bytes(4, "big") + message
         self._client._inbox.window -= len(body)
         self._client._inbox.out.append(frame(DATA, 0 if lasts else END_STREAM, self._id, body))
@@ -225,15 +221,15 @@ class Stream:
 
     def receive(self, seconds: float | None = None) -> list[bytes]:
         """
-        Return the next messages; none if none came in time, or the call has ended.
+        Read from the socket once and return the completed response messages, if any.
 
         Args:
-            seconds: How long to wait, if not as long as for any answer.
+            seconds: Return an empty list after this time.  By default the connection's timeout applies.
 
         Raises:
-            CallError: The server ended the call with an error.
-            ServerFaultError: The connection is of no more use.
-            OSError: The same.
+            CallError: The server ended the RPC with an error.
+            ServerFaultError: The server closed the connection or violated the protocol.
+            OSError: Socket I/O failed; the connection is unusable.
         """
         client = self._client
         client._socket.settimeout(client._timeout_seconds if seconds is None else seconds)
@@ -246,7 +242,7 @@ class Stream:
         finally:
             client._socket.settimeout(client._timeout_seconds)
         if not data:
-            raise ServerFaultError("the server hung up")
+            raise ServerFaultError("the server closed the connection")
         answers = client._inbox.receive(data)
         for answer in answers:
             if not answer.ok:
@@ -264,7 +260,7 @@ class Stream:
         self._client._flush()
 
     def _messages(self, data: bytes) -> list[bytes]:
-        """Cut what came into messages, and keep the beginning of the next one."""
+        """Split received data into gRPC messages, buffering any incomplete message at the end."""
         data = self._rest + data
         messages, at = [], 0
         while len(data) >= at + 5:

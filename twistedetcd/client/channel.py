@@ -1,8 +1,8 @@
 """
-The channel to a cluster over the network: any number of endpoints, one of which answers.
+The network channel to a cluster, with failover between its endpoints.
 
-How a call that failed goes on is the table in `twistedetcd.client.retry`; which endpoint is asked, that of
-`twistedetcd.client.balancer`.  Here a call is carried from the one to the other until its time is over.
+`twistedetcd.client.balancer` picks an endpoint for each attempt, and `twistedetcd.client.retry` decides
+whether a failed RPC is retried.  This module runs that loop until the RPC's deadline.
 """
 
 from __future__ import annotations
@@ -32,16 +32,16 @@ from twistedetcd.protocols.tls import TLSOptions
 from twistedetcd.steady import since_boot, steady
 
 CALL_SECONDS = 10.0
-"""More than the 7 s after which a member with default flags gives a request up, and says why."""
+"""Default RPC timeout.  It exceeds a member's default of 7 s, so the member's own error arrives first."""
 PAUSE_SECONDS = 0.025
-"""After all endpoints had their turn, as with etcd's clients; it doubles each time."""
+"""Initial backoff after all endpoints were tried, as in etcd's clients.  It doubles with each round."""
 DOUBLINGS_MAX = 5
 LOGINS_MAX = 3
-"""Of one call; more do not help."""
+"""Maximum number of times that one RPC re-authenticates before it fails."""
 UNANSWERED_MAX = 100_000
-"""Requests of a call that lasts before its first response: they are kept, to be sent again."""
+"""Maximum number of requests that a stream buffers for replay while it awaits its first response."""
 DIAL_SECONDS = 5.0
-"""The longest time that it may take to connect, with TLS and all that."""
+"""Timeout for establishing a connection, including the TLS and HTTP/2 handshakes."""
 MEMBER_LIST = "/etcdserverpb.Cluster/MemberList"
 HAS_LEADER: Header = (b"hasleader", b"true")
 Ask = Callable[[Connection, list[Header]], Coroutine[Any, Any, Any]]
@@ -49,31 +49,31 @@ Ask = Callable[[Connection, list[Header]], Coroutine[Any, Any, Any]]
 
 def check_method(path: str, request: Any = None) -> None:
     """
-    Look whether a call can be made at all.
+    Validate an RPC's method path and, if given, the type of its request.
 
     Raises:
-        ValueError: etcd has no such method.
-        TypeError: It takes another kind of request.
+        ValueError: etcd's API has no such method.
+        TypeError: The request has the wrong message type.
     """
     method = METHODS.get(path)
     if method is None:
         raise ValueError(f"etcd has no method {path!r}")
     if request is not None and not isinstance(request, method.request):
-        raise TypeError(f"{path} takes a {method.request.__name__}, and not {request!r}")
+        raise TypeError(f"the request for {path} must be a {method.request.__name__}, not {request!r}")
 
 
-class _Course:
+class _RetryLoop:
     """
-    The way of one call from endpoint to endpoint.
+    The retry and failover state of one RPC.
 
     Args:
-        channel: The channel.
-        path: The method's.
-        reads: Whether it changes nothing.
-        seconds: How long it may take; for a call that lasts, how long until a member has taken it.
+        channel: The channel that makes the RPC.
+        path: The gRPC method path.
+        reads: Whether the RPC is read-only.
+        seconds: The timeout.  For a streaming RPC it applies only until a member accepts the stream.
 
     Attributes:
-        answered: Whether a response has come: then it is not made again.
+        answered: Whether a response has arrived, after which the RPC is never retried.
     """
 
     def __init__(self, channel: NetworkChannel, path: str, reads: bool, seconds: float) -> None:
@@ -82,31 +82,31 @@ class _Course:
         self._path = path
         self._reads = reads
         self._seconds = seconds
-        self._until = channel.clock.seconds() + seconds
+        self._deadline = channel.clock.seconds() + seconds
         self._learners: set[Target] = set()
         self._failures = self._logins = 0
-        self._error: EtcdError | None = None  # of the last attempt
+        self._error: EtcdError | None = None  # from the most recent attempt
         self._token: str | None = None
         self._ended_with: EtcdError | None = None
         self._running: Deferred[Any]
 
     @property
     def left(self) -> float:
-        """How many seconds are left."""
-        return max(0.0, self._until - self._channel.clock.seconds())
+        """The seconds remaining until the RPC's deadline."""
+        return max(0.0, self._deadline - self._channel.clock.seconds())
 
     def begin(self, ask: Ask) -> Deferred[Any]:
         """
-        Ask one endpoint after the other, until there is an outcome, which the result fires with.
+        Try the RPC on successive endpoints, and return a Deferred of its result or final error.
 
         Args:
-            ask: Makes the call on a connection, given the metadata that says who calls.
+            ask: Makes one attempt, given a connection and the authentication metadata.
         """
         self._running = Deferred.fromCoroutine(self._run(ask))
         return self._running
 
     def end(self, error: EtcdError) -> None:
-        """End the call with an error of this side."""
+        """Abort the RPC with a client-side error."""
         self._ended_with = error
         self._running.cancel()
 
@@ -118,7 +118,7 @@ class _Course:
                     return await ask(connection, await self._identify(connection))
                 except EtcdError as error:
                     self._error = error
-                    await self._go_on(error, target)
+                    await self._prepare_retry(error, target)
         except CancelledError:
             if self._ended_with is not None:
                 raise self._ended_with from None
@@ -127,12 +127,12 @@ class _Course:
     async def _pick(self) -> tuple[Target, Connection]:
         balancer = self._channel.balancer
         while (picked := balancer.pick(self._learners)) is None:
-            await balancer.connected().addTimeout(self.left, self._channel.clock, self._unreached)
+            await balancer.connected().addTimeout(self.left, self._channel.clock, self._connect_timed_out)
         return picked
 
-    def _unreached(self, result: object, seconds: float) -> Failure:
+    def _connect_timed_out(self, result: object, seconds: float) -> Failure:
         fault = self._channel.balancer.fault
-        unsent = UnsentError(f"no endpoint was reached within {self._seconds:g} s: {fault}")
+        unsent = UnsentError(f"cannot connect to any endpoint within {self._seconds:g} s: {fault}")
         return Failure(self._error or unsent)
 
     async def _identify(self, connection: Connection) -> list[Header]:
@@ -142,17 +142,17 @@ class _Course:
         self._token = login.token
         return [(b"token", self._token.encode())] if self._token else []
 
-    async def _go_on(self, error: EtcdError, target: Target) -> None:
-        """Prepare the next attempt, or raise the error."""
+    async def _prepare_retry(self, error: EtcdError, target: Target) -> None:
+        """Prepare the next attempt, backing off if needed, or raise ``error`` if the RPC cannot retry."""
         channel = self._channel
-        following = after(error, self._path, self._reads, channel.login.has_password)
-        if following is Next.ELSEWHERE:
+        action = after(error, self._path, self._reads, channel.login.has_password)
+        if action is Next.ELSEWHERE:
             self._learners.add(target)
-        elif following is Next.LOG_IN:
+        elif action is Next.LOG_IN:
             self._logins += 1
             channel.login.forget(self._token)
         if (
-            following is Next.FAIL
+            action is Next.FAIL
             or self.answered
             or not self.left
             or self._logins > LOGINS_MAX
@@ -171,49 +171,49 @@ class _Course:
 @implementer(IOpenCall)
 class _OpenCall:
     """
-    See `IOpenCall`.
+    A streaming RPC on a `NetworkChannel`.
 
-    It is begun again, with the same requests, as long as no response has come and a member says that it has
-    done nothing.
+    Until the first response arrives, the stream is reopened and its requests are replayed after any error
+    which proves that the member did not process them.
     """
 
     ended: Deferred[None]
 
-    def __init__(self, course: _Course, path: str, received: Callable[[Any], None]) -> None:
-        self._course = course
+    def __init__(self, loop: _RetryLoop, path: str, received: Callable[[Any], None]) -> None:
+        self._loop = loop
         self._path = path
         self._received = received
         self._call: Call | None = None
-        self._requests: list[tuple[Any, bool]] = []  # until a response has come
+        self._requests: list[tuple[Any, bool]] = []  # kept for replay until the first response
         self._is_paused = False
 
     def send(self, request: Any, lasts: bool = False) -> None:
-        """See `IOpenCall.send`."""
+        """Send a request, then half-close the stream unless ``lasts`` is true."""
         if self.ended.called:
             return
-        if not self._course.answered:
+        if not self._loop.answered:
             if len(self._requests) >= UNANSWERED_MAX:
-                text = f"{UNANSWERED_MAX} requests wait for the first response"
-                self._course.end(EtcdError.told(Code.RESOURCE_EXHAUSTED, text))
+                text = f"stream aborted: {UNANSWERED_MAX} requests were sent without any response"
+                self._loop.end(EtcdError.told(Code.RESOURCE_EXHAUSTED, text))
                 return
             self._requests.append((request, lasts))
         if self._call is not None:
             self._call.send(request, lasts)
 
     def pause(self) -> None:
-        """See `IOpenCall.pause`."""
+        """Apply backpressure to the server's responses until `resume`."""
         self._is_paused = True
         if self._call is not None:
             self._call.pause()
 
     def resume(self) -> None:
-        """See `IOpenCall.resume`."""
+        """Resume receiving responses after `pause`."""
         self._is_paused = False
         if self._call is not None:
             self._call.resume()
 
     async def ask(self, connection: Connection, metadata: list[Header]) -> None:
-        """Make the call on a connection; returns when it has ended."""
+        """Open the stream on a connection, replay the buffered requests, and wait for the stream to end."""
         call = self._call = connection.open(self._path, self._take, None, metadata)
         if self._is_paused:
             call.pause()
@@ -225,7 +225,7 @@ class _OpenCall:
             self._call = None
 
     def _take(self, response: Any) -> None:
-        self._course.answered = True
+        self._loop.answered = True
         self._requests.clear()
         self._received(response)
 
@@ -233,26 +233,26 @@ class _OpenCall:
 @implementer(IChannel)
 class NetworkChannel:
     """
-    The channel.  It connects when it is first used, and stays connected until it is closed.
+    A gRPC channel to a cluster.  It connects on first use and stays connected until it is closed.
 
     Args:
         endpoints: A list of ``HOST:PORT``, ``http://HOST:PORT``, ``https://HOST:PORT``, ``unix://PATH``.
-        dial: Connects to one of them.
-        clock: For timeouts and pauses.
-        jitter: A `random.random`, which spreads the pauses of many clients.
-        user: Who calls, if not a certificate says so.
-        password: The user's.
-        call_seconds: How long a call may take that is not given another time.
-        requires_leader: Have calls that last end when their member knows no leader.
-        sync_seconds: How often to ask for the members, and go on with their URLs instead of ``endpoints``; 0
-            for never.
+        dial: Opens a connection to an endpoint.
+        clock: Schedules timeouts and backoff.
+        jitter: A source of randomness for backoff, such as `random.random`.
+        user: The user name for password authentication; not needed with a client certificate.
+        password: The user's password.
+        call_seconds: The default RPC timeout.
+        requires_leader: End streaming RPCs when their member has no leader.
+        sync_seconds: Interval at which to replace ``endpoints`` with the client URLs from the cluster's
+            member list; 0 disables this.
 
     Attributes:
-        closed: See `IChannel`.
-        end_clock: Called when it is closed.
+        closed: Whether `close` was called.
+        end_clock: Called to release the clock once the channel has closed.
 
     Raises:
-        ValueError: There is no endpoint, or one cannot be read.
+        ValueError: ``endpoints`` is empty or contains an invalid endpoint.
     """
 
     _log = Logger()
@@ -279,37 +279,37 @@ class NetworkChannel:
         several = endpoints.split(",") if isinstance(endpoints, str) else endpoints
         self._endpoints = [parse_any_endpoint(endpoint) for endpoint in several]
         if not self._endpoints:
-            raise ValueError("a channel needs an endpoint")
+            raise ValueError("at least one endpoint is required")
         self._call_seconds = call_seconds
         self._metadata = [HAS_LEADER] if requires_leader else []
         self._sync_seconds = sync_seconds
         self._syncing: Deferred[None] | None = None
-        self._courses: set[_Course] = set()
+        self._loops: set[_RetryLoop] = set()
 
     def call(self, path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
-        """See `IChannel.call`."""
+        """Make a unary RPC, retrying on other endpoints when that is safe.  See `IChannel.call`."""
         check_method(path, request)
         seconds = self._call_seconds if seconds is None else seconds
-        course = _Course(self, path, is_read(path, request), seconds)
+        loop = _RetryLoop(self, path, is_read(path, request), seconds)
 
         async def ask(connection: Connection, metadata: list[Header]) -> Any:
-            return await connection.call(path, request, course.left, metadata)
+            return await connection.call(path, request, loop.left, metadata)
 
-        return self._begin(course, ask)
+        return self._begin(loop, ask)
 
     def open(self, path: str, received: Callable[[Any], None]) -> _OpenCall:
-        """See `IChannel.open`."""
+        """Start a streaming RPC that passes each response to ``received``.  See `IChannel.open`."""
         check_method(path)
-        course = _Course(self, path, False, self._call_seconds)
-        call = _OpenCall(course, path, received)
-        # As with etcd's clients: a watch with an old token is not refused, but cancelled.
+        loop = _RetryLoop(self, path, False, self._call_seconds)
+        call = _OpenCall(loop, path, received)
+        # Get a fresh token, as etcd's clients do: a stale one cancels a watch instead of failing the RPC.
         self.login.forget(self.login.token)
         call.ended = self._begin(
-            course, lambda connection, metadata: call.ask(connection, [*metadata, *self._metadata])
+            loop, lambda connection, metadata: call.ask(connection, [*metadata, *self._metadata])
         )
         return call
 
-    def _begin(self, course: _Course, ask: Ask) -> Deferred[Any]:
+    def _begin(self, loop: _RetryLoop, ask: Ask) -> Deferred[Any]:
         if self.closed:
             return fail(ClientClosedError())
         if not len(self.balancer):
@@ -317,49 +317,49 @@ class NetworkChannel:
             if self._sync_seconds:
                 self._syncing = Deferred.fromCoroutine(self._sync())
                 self._syncing.addErrback(lambda failure: failure.trap(CancelledError))
-        self._courses.add(course)
-        return course.begin(ask).addBoth(self._forget, course)
+        self._loops.add(loop)
+        return loop.begin(ask).addBoth(self._forget, loop)
 
-    def _forget(self, result: Any, course: _Course) -> Any:
-        self._courses.discard(course)
+    def _forget(self, result: Any, loop: _RetryLoop) -> Any:
+        self._loops.discard(loop)
         return result
 
     async def _sync(self) -> None:
-        """Follow the members."""
+        """Periodically update the endpoints from the cluster's member list."""
         while True:
             try:
                 answer = await self.call(MEMBER_LIST, MemberListRequest(linearizable=True))
             except EtcdError as error:
                 if self.closed:
                     return
-                self._log.warn("The members of etcd are not known: {error}", error=error)
-                # Perhaps their URLs are not for this machine.
+                self._log.warn("cannot fetch the etcd member list to sync endpoints: {error}", error=error)
+                # The advertised URLs may be unreachable from this host, so restore the configured ones too.
                 self.balancer.set_endpoints([*self.balancer.targets, *self._endpoints])
             else:
-                self._follow(answer.members)
+                self._update_endpoints(answer.members)
             await deferLater(self.clock, self._sync_seconds)
 
-    def _follow(self, members: Sequence[Any]) -> None:
+    def _update_endpoints(self, members: Sequence[Any]) -> None:
         # A member without a name was never started.
         urls = [url for one in members if one.name and not one.isLearner for url in one.clientURLs]
         try:
             targets = [parse_any_endpoint(url) for url in urls]
         except ValueError as error:
-            self._log.warn("The members of etcd have a URL that cannot be used: {error}", error=error)
+            self._log.warn("endpoints not synced; a member has an invalid client URL: {error}", error=error)
             return
         if targets:
             self.balancer.set_endpoints(targets)
 
     def close(self) -> Deferred[None]:
-        """See `IChannel.close`."""
+        """Fail all RPCs in flight with `ClientClosedError`, and fire once all connections are closed."""
         self.closed = True
         if self._syncing is not None:
             self._syncing.cancel()
-        for course in list(self._courses):
-            course.end(ClientClosedError())
-        return Deferred.fromCoroutine(self._hang_up())
+        for loop in list(self._loops):
+            loop.end(ClientClosedError())
+        return Deferred.fromCoroutine(self._disconnect())
 
-    async def _hang_up(self) -> None:
+    async def _disconnect(self) -> None:
         try:
             await self.balancer.close()
         finally:
@@ -374,19 +374,19 @@ def connect(
     **options: Any,
 ) -> NetworkChannel:
     """
-    Return a channel on a reactor's sockets.
+    Create a network channel to a cluster.  The channel connects on first use.
 
     Args:
-        reactor: The reactor.  Whatever clock it has, the channel uses one that nobody sets, and that goes on
-            while the machine sleeps, as leases end at the members meanwhile.
-        endpoints: As for `NetworkChannel`.
-        tls: Files, and how to speak TLS; endpoints that do not say whether there is any have it then.
-        message_bytes_max: The longest message that is taken.
-        options: Those of `NetworkChannel` that have a default.
+        reactor: The reactor.  Regardless of its clock, the channel uses a monotonic clock that keeps running
+            during system suspend, because leases continue to expire on the servers.
+        endpoints: A list of ``HOST:PORT``, ``http://HOST:PORT``, ``https://HOST:PORT``, ``unix://PATH``.
+        tls: Certificate files and TLS settings.  If given, endpoints without a scheme also use TLS.
+        message_bytes_max: Maximum size of a response message.
+        options: Keyword arguments of `NetworkChannel`, such as ``user``, ``password`` and ``call_seconds``.
 
     Raises:
-        ValueError: As for `NetworkChannel`.
-        TLSFileError: The files of TLS cannot be used.
+        ValueError: ``endpoints`` is empty or contains an invalid endpoint.
+        TLSFileError: A certificate or key file cannot be loaded.
     """
     timed, end = steady(reactor, since_boot)
     try:

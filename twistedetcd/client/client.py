@@ -1,4 +1,4 @@
-"""The client that applications call, whether the member is in their process or far away."""
+"""The high-level etcd client, for both embedded members and remote clusters."""
 
 from __future__ import annotations
 
@@ -39,50 +39,50 @@ KV = "/etcdserverpb.KV/"
 RANGE, PUT = KV + "Range", KV + "Put"
 RETRY_SECONDS = 0.2
 REVOKE_SECONDS = 1.0
-"""The longest time for that when a client is closed."""
+"""Maximum time that closing a client waits for its leases to be revoked."""
 T = TypeVar("T")
-Lasting = TypeVar("Lasting", bound=Lease | Watch)
+Resource = TypeVar("Lasting", bound=Lease | Watch)
 
 
 @implementer(IEtcdClient)
 class EtcdClient:
     """
-    The client of one cluster.
+    A client for one etcd cluster.  `IEtcdClient` documents the arguments of its methods in full.
 
     Args:
-        channel: Leads to the members.
-        clock: Times pauses, renewals and the like, unless the channel has a clock: the reactor.
+        channel: The channel to the cluster.
+        clock: Usually the reactor.  Schedules retries and lease renewals unless the channel has a clock.
 
     Attributes:
-        channel: Likewise.
+        channel: The underlying channel, for RPCs that this class has no method for.
     """
 
     def __init__(self, channel: IChannel, clock: IReactorTime) -> None:
         self.channel = IChannel(channel)
         self._get = getattr(channel, "get", None)
         self._put = getattr(channel, "put", None)
-        """Shorter ways to one key, which only the channel within a process has."""
+        """Fast paths for single-key requests, which only the in-process channel provides."""
         self._clock: IReactorTime = getattr(channel, "clock", clock)
-        self._lasting: dict[Lease | Watch, None] = {}
-        self._whole: EtcdClient | None = None
-        """The client that this one is a part of."""
+        self._resources: dict[Lease | Watch, None] = {}
+        self._parent: EtcdClient | None = None
+        """The client from which `prefixed` created this one."""
 
-    def _keep(self, lasting: Lasting) -> Lasting:
-        """Remember what has to be stopped when the client is closed."""
-        self._lasting[lasting] = None
-        lasting.ended.addCallback(lambda _: self._forget(lasting))
-        if self._whole is not None:
-            self._whole._keep(lasting)
-        return lasting
+    def _track(self, resource: Resource) -> Resource:
+        """Register a lease or watch so that closing the client stops it."""
+        self._resources[resource] = None
+        resource.ended.addCallback(lambda _: self._forget(resource))
+        if self._parent is not None:
+            self._parent._track(resource)
+        return resource
 
-    def _forget(self, lasting: Lease | Watch) -> None:
-        if isinstance(lasting, Lease) and lasting.is_revoking:
-            lasting.revoke().addCallback(lambda _: self._lasting.pop(lasting, None))
+    def _forget(self, resource: Lease | Watch) -> None:
+        if isinstance(resource, Lease) and resource.is_revoking:
+            resource.revoke().addCallback(lambda _: self._resources.pop(resource, None))
         else:
-            self._lasting.pop(lasting, None)
+            self._resources.pop(resource, None)
 
     def get(self, key: bytes, revision: int = 0, serializable: bool = False) -> Deferred[KeyValue | None]:
-        """See `IEtcdClient.get`."""
+        """Read a key and return its ``KeyValue``, or ``None`` if the key does not exist."""
         if self._get is not None and not (revision or serializable) and type(key) is bytes:
             found: Deferred[KeyValue | None] | None = self._get(key)
             if found is not None:
@@ -103,7 +103,7 @@ class EtcdClient:
         keys_only: bool = False,
         serializable: bool = False,
     ) -> Deferred[RangeResponse]:
-        """See `IEtcdClient.range`."""
+        """Read the keys in [``key``, ``end``) in order.  For a prefix, call ``range(*prefix(b"jobs/"))``."""
         request = RangeRequest(
             **range_of(key, end),
             revision=revision,
@@ -114,7 +114,7 @@ class EtcdClient:
         return self.channel.call(RANGE, request)
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> Deferred[int]:
-        """See `IEtcdClient.put`."""
+        """Set a key's value, optionally attaching it to a lease ID, and return the new revision."""
         key, value = as_bytes(key, "a key"), as_bytes(value, "a value")
         if lease:
             lease = as_number(lease, "a lease")
@@ -126,74 +126,74 @@ class EtcdClient:
         return self.channel.call(PUT, request).addCallback(_revision)
 
     def delete(self, key: bytes, end: bytes | None = None) -> Deferred[int]:
-        """See `IEtcdClient.delete`."""
+        """Delete a key, or the range [``key``, ``end``), and return the number of keys deleted."""
         request = DeleteRangeRequest(**range_of(key, end))
-        return self.channel.call(KV + "DeleteRange", request).addCallback(lambda answer: answer.deleted)
+        return self.channel.call(KV + "DeleteRange", request).addCallback(lambda response: response.deleted)
 
     def txn(
         self, conditions: Sequence[Compare], then: Sequence[RequestOp], otherwise: Sequence[RequestOp] = ()
     ) -> Deferred[TxnResponse]:
-        """See `IEtcdClient.txn`."""
+        """Atomically execute ``then`` if all ``conditions`` hold, or else ``otherwise``."""
         check_parts(conditions, then, otherwise)
         return self.channel.call(KV + "Txn", TxnRequest(compare=conditions, success=then, failure=otherwise))
 
     def atomically(self, function: Callable[[Transaction], Awaitable[T] | T]) -> Deferred[T]:
-        """See `IEtcdClient.atomically`."""
+        """Run ``function`` in an optimistic `Transaction`, retrying on conflict, and return its result."""
         return Deferred.fromCoroutine(Transaction.run(self, function))
 
     def compact(self, revision: int) -> Deferred[None]:
-        """See `IEtcdClient.compact`."""
+        """Discard the history of all keys before a revision."""
         request = CompactionRequest(revision=revision)
         return self.channel.call(KV + "Compact", request).addCallback(lambda _: None)
 
     def watch(self, key: bytes, end: bytes | None = None, revision: int = 0, prev_kv: bool = False) -> Watch:
-        """See `IEtcdClient.watch`."""
+        """Watch a key, or the range [``key``, ``end``), starting at ``revision`` (by default, now)."""
         request = WatchCreateRequest(**range_of(key, end), start_revision=revision, prev_kv=prev_kv)
-        return self._keep(Watch(self.channel, self._clock, request))
+        return self._track(Watch(self.channel, self._clock, request))
 
     def mirror(self, key: bytes, end: bytes | None = None) -> Mirror:
-        """See `IEtcdClient.mirror`."""
-        range_of(key, end)  # which refuses text
+        """Return a `Mirror` of a range: its current contents, then every change."""
+        range_of(key, end)  # raises TypeError unless the keys are bytes
         return Mirror(self, key, end)
 
     def lease(self, ttl_seconds: int) -> Deferred[Lease]:
-        """See `IEtcdClient.lease`."""
+        """Grant a lease and keep it alive in the background."""
         granting = self.channel.call("/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest(TTL=ttl_seconds))
         return granting.addCallback(
-            lambda answer: self._keep(Lease(self.channel, self._clock, answer.ID, answer.TTL))
+            lambda response: self._track(Lease(self.channel, self._clock, response.ID, response.TTL))
         )
 
     def lock(self, name: bytes, ttl_seconds: int = TTL_SECONDS) -> Lock:
-        """See `IEtcdClient.lock`."""
+        """Return a distributed `Lock`, not yet acquired, that is backed by a lease of ``ttl_seconds``."""
         return Lock(self, as_bytes(name, "a name"), ttl_seconds)
 
     def election(self, name: bytes, ttl_seconds: int = TTL_SECONDS) -> Election:
-        """See `IEtcdClient.election`."""
+        """Return an `Election`, used to campaign for leadership under ``name`` or to observe the leader."""
         return Election(self, as_bytes(name, "a name"), ttl_seconds)
 
     def prefixed(self, start: bytes) -> EtcdClient:
-        """See `IEtcdClient.prefixed`."""
-        part = EtcdClient(PrefixedChannel(self.channel, as_bytes(start, "a prefix")), self._clock)
-        part._whole = self
-        return part
+        """Return a client that transparently prefixes all keys with ``start``.  Close it separately."""
+        child = EtcdClient(PrefixedChannel(self.channel, as_bytes(start, "a prefix")), self._clock)
+        child._parent = self
+        return child
 
     def pause(self) -> Deferred[None]:
-        """Fires when it is time to ask again, after a call that may or may not have been carried out."""
+        """Wait briefly before retrying an RPC whose outcome is unknown."""
         return deferLater(self._clock, RETRY_SECONDS)
 
     def close(self) -> Deferred[None]:
-        """See `IEtcdClient.close`."""
+        """Revoke the client's leases, stop its watches, and close the channel."""
         return Deferred.fromCoroutine(self._close())
 
     async def _close(self) -> None:
-        leases = [lasting for lasting in self._lasting if isinstance(lasting, Lease)]
+        leases = [resource for resource in self._resources if isinstance(resource, Lease)]
         if leases:
-            # Those that the members do not revoke in time end by themselves.
+            # Leases that are not revoked in time expire on their own.
             revoking = DeferredList([lease.revoke() for lease in leases], consumeErrors=True)
             await revoking.addTimeout(REVOKE_SECONDS, self._clock)
         closing = self.channel.close()
-        for lasting in list(self._lasting):
-            lasting.stop()
+        for resource in list(self._resources):
+            resource.stop()
         await closing
 
 

@@ -1,10 +1,10 @@
 """
-One connection to a server, for Twisted applications: calls that wait for nobody.
+An asynchronous gRPC client connection, implemented as a Twisted protocol.
 
-A call fails with an `EtcdError`: what the server says, `UnsentError` if the server has not looked at it, and
-`UnansweredError` if nobody knows.
+A failed RPC raises an `EtcdError`: the server's own error, `UnsentError` if the server never processed the
+request, or `UnansweredError` if the outcome is unknown.
 
-With care: all that a server sends is bounded, a message by ``message_bytes_max``, the rest by windows.
+Data from the server must stay bounded: each message by ``message_bytes_max``, the rest by flow control.
 """
 
 from __future__ import annotations
@@ -31,21 +31,21 @@ from twistedetcd.protocols.refusals import refusal
 from twistedetcd.protocols.tcp import send_at_once
 
 MESSAGE_BYTES_MAX = 2**31 - 1
-"""The longest message that is taken, unless another limit is given; as with etcd's own clients."""
-LOOK_SECONDS_MIN = 0.001
-"""So that a time that was rounded down does not come again and again."""
+"""Default maximum size of a response message, the same as in etcd's clients."""
+CHECK_SECONDS_MIN = 0.001
+"""Minimum delay between keepalive checks, so that a rounded-down deadline cannot cause a busy loop."""
 PING_SECONDS_MIN = 10.0
-"""grpc-go's clients ping no more often, whatever they are told; etcd hangs up on one that does."""
+"""Minimum keepalive ping interval, as in grpc-go.  etcd disconnects clients that ping too often."""
 PREFIX_BYTES = 5
 
 
 class Call:
     """
-    A call in progress; made by `Connection.open`.
+    An RPC in flight, created by `Connection.open`.
 
     Attributes:
-        ended: Fires when the server has ended the call, or fails with an `EtcdError`; cancel it to end it.
-        answered: Whether a response has come.
+        ended: Fires when the server ends the RPC, or fails with an `EtcdError`.  Cancel it to end the RPC.
+        answered: Whether a response has arrived.
     """
 
     def __init__(
@@ -61,43 +61,45 @@ class Call:
         self._rest = bytearray()
         self._requests = 0
         self._paused = False
-        self._unconfirmed = 0  # bytes that came while it was paused
+        self._unconfirmed = 0  # bytes received while paused, not yet returned to the window
 
-    # What the application calls.
+    # Called by the application.
 
     def send(self, request: Message, lasts: bool = False) -> None:
-        """Send a request, as fast as the server takes it; the last one unless ``lasts``."""
+        """Send a request subject to flow control, then half-close the stream unless ``lasts`` is true."""
         if self.stream is not None:
             self._requests += 1
             message = request.SerializeToString()
             self._connection.send(self.stream, b"\0" + len(message).to_bytes(4, "big") + message, not lasts)
 
     def pause(self) -> None:
-        """Take no more than the stream's window allows, until `resume`."""
+        """Stop replenishing the stream's flow-control window until `resume`."""
         self._paused = True
 
     def resume(self) -> None:
-        """End `pause`."""
+        """Resume receiving responses after `pause`."""
         self._paused = False
         taken, self._unconfirmed = self._unconfirmed, 0
         if taken and self.stream is not None:
             self._connection.take(self.stream, taken)
 
-    # What the connection calls.
+    # Called by the connection.
 
     def data(self, data: bytes) -> None:
-        """Take in the next bytes of the answer, cut anywhere."""
+        """Buffer a chunk of the response body and deliver each gRPC message that it completes."""
         rest = self._rest
         rest += data
         while len(rest) >= PREFIX_BYTES and self.stream is not None:
             length = int.from_bytes(rest[1:PREFIX_BYTES], "big")
             if rest[0]:
-                self._give_up(Code.INTERNAL, "the server compresses its answer, which it was not asked to")
+                self._fail_with(
+                    Code.INTERNAL, "the server sent a compressed response, which is not supported"
+                )
             elif length > self._bytes_max:
-                self._give_up(
+                self._fail_with(
                     Code.RESOURCE_EXHAUSTED,
-                    f"the answer has a message of {length} bytes, more than the {self._bytes_max} allowed: "
-                    "ask for less at a time, or allow more",
+                    f"response message of {length} bytes exceeds the limit of {self._bytes_max}: "
+                    "request less data or raise the client's message size limit",
                 )
             elif len(rest) < PREFIX_BYTES + length:
                 break
@@ -117,18 +119,18 @@ class Call:
         try:
             response = self._response.FromString(message)
         except DecodeError as error:
-            self._give_up(Code.INTERNAL, f"the answer is no {self._response.__name__}: {error}")
+            self._fail_with(Code.INTERNAL, f"the response is not a valid {self._response.__name__}: {error}")
             return
         try:
             self._received(response)
-        except Exception:  # the application's: its own call ends, the others go on
+        except Exception:  # an error in the application's callback fails only this RPC
             self.fail(Failure())
 
-    def _give_up(self, code: Code, text: str) -> None:
+    def _fail_with(self, code: Code, text: str) -> None:
         self.fail(Failure(EtcdError.told(code, text)))
 
     def fail(self, failure: Failure) -> None:
-        """End the call from this side."""
+        """Reset the stream and fail the RPC with a client-side error."""
         if self.stream is not None:
             self._reset()
             self.ended.errback(failure)
@@ -139,16 +141,16 @@ class Call:
             self._connection.reset(stream)
 
     def begin(self, head: Fields) -> None:
-        """Look at how the answer begins."""
+        """Check the response headers, and fail the RPC if the response is not gRPC."""
         error = stranger(head)
         if error is not None:
             self.fail(Failure(error))
 
     def finish(self, last: Fields) -> None:
-        """End the call as the answer does."""
+        """Complete the RPC with the gRPC status in the response trailers."""
         error = outcome(last)
         if error is None and self._rest:
-            error = EtcdError.told(Code.INTERNAL, "the answer broke off in the middle of a message")
+            error = EtcdError.told(Code.INTERNAL, "the response ended in the middle of a message")
         self.stream = None
         if error is None:
             self.ended.callback(None)
@@ -156,38 +158,38 @@ class Call:
             self.ended.errback(error)
 
     def lose(self, reason: str, is_unsent: bool = False) -> None:
-        """End the call without an answer; ``is_unsent`` if the server says that it has not looked at it."""
+        """Fail an RPC whose stream was lost.  ``is_unsent`` means that the server refused it unprocessed."""
         stream, self.stream = self.stream, None
         if stream is None:
             return
         if is_unsent or not self._requests or (self._requests == 1 and stream.queue is not None):
             self.ended.errback(UnsentError(reason))
         else:
-            self.ended.errback(UnansweredError(f"{reason}; whether the request was carried out is not known"))
+            self.ended.errback(UnansweredError(f"{reason}; the outcome of the request is not known"))
 
 
 class Connection(Protocol):
     """
-    One connection.  What it asks for is answered in any order.
+    An HTTP/2 connection that multiplexes RPCs to one server.  Responses may arrive in any order.
 
     Args:
-        clock: For the keepalive.
-        authority: Host and port, as the server is called.
-        scheme: http or https.
-        keepalive: After how much silence to ping while there are calls, and when to give up.
-        message_bytes_max: The longest message that is taken.
+        clock: Schedules timeouts and keepalive pings.
+        authority: The server's ``HOST:PORT``, sent in the ``:authority`` header.
+        scheme: ``http`` or ``https``.
+        keepalive: The ping interval and timeout, which apply while RPCs are in flight.
+        message_bytes_max: Maximum size of a response message.
 
     Attributes:
-        authority: As given.
-        ready: Fires when the server has said that it speaks HTTP/2, or there is a ``fault``.
-        retired: Fires when the connection takes no new calls; those in progress may go on.
-        lost: Fires when it is gone.
-        fault: Why it takes no new calls; empty while it does.
+        authority: The server's ``HOST:PORT``.
+        ready: Fires when the server's HTTP/2 preface arrives, or when ``fault`` is set.
+        retired: Fires when the connection stops accepting new RPCs.  Those in flight may continue.
+        lost: Fires when the connection has closed.
+        fault: The reason why the connection accepts no new RPCs; empty while it is usable.
     """
 
     transport: Any
-    _doubting: IDelayedCall | None = None
-    """Ends the connection; there while the server has to show that it is there."""
+    _ping_timer: IDelayedCall | None = None
+    """The timer that closes the connection unless the server responds to a liveness ping."""
 
     def __init__(
         self,
@@ -206,42 +208,42 @@ class Connection(Protocol):
         self._scheme = scheme
         self._message_bytes_max = message_bytes_max
         self._http2 = ClientConnection()
-        self._heads: dict[str, bytes] = {}
+        self._header_cache: dict[str, bytes] = {}
         self._lifetime = Lifetime(keepalive, clock.seconds())
         self._silence_seconds = keepalive.timeout_seconds
-        self._doubt_from = clock.seconds()
-        self._look: IDelayedCall | None = None
+        self._next_probe_at = clock.seconds()
+        self._keepalive_timer: IDelayedCall | None = None
         self._is_blocked = self._is_over = False
 
     # Calls.
 
     @property
     def has_room(self) -> bool:
-        """Whether the server takes another call now."""
+        """Whether the connection is usable and below the server's concurrent stream limit."""
         return not self.fault and self._http2.has_room
 
     @property
     def is_doubted(self) -> bool:
-        """Whether a call was not answered in time, and nothing was heard since: better use another one."""
-        return self._doubting is not None
+        """Whether an RPC timed out and nothing has arrived since, so other connections are preferable."""
+        return self._ping_timer is not None
 
     def call(
         self, path: str, request: Message, seconds: float | None = None, metadata: Sequence[Header] = ()
     ) -> Deferred[Any]:
         """
-        Make a call with one answer.  Cancel it to give it up.
+        Make a unary RPC.  Cancelling the Deferred cancels the RPC.
 
         Args:
-            path: The method's, such as ``/etcdserverpb.KV/Range``.
-            request: The request.
-            seconds: How long to wait, which the server is told.
-            metadata: Further headers.
+            path: The gRPC method path, such as ``/etcdserverpb.KV/Range``.
+            request: The request message.
+            seconds: The timeout, which is also sent to the server.
+            metadata: Additional request headers.
 
         Returns:
-            The response.
+            The response message.
 
         Raises:
-            EtcdError: See the module's text.
+            EtcdError: The server's error, `UnsentError` or `UnansweredError`.
         """
         responses: list[Any] = []
         call = self.open(path, responses.append, seconds, metadata)
@@ -249,18 +251,21 @@ class Connection(Protocol):
 
         def answer(_: None) -> Any:
             if len(responses) != 1:
-                raise EtcdError.told(Code.INTERNAL, f"{len(responses)} messages answer {path}, not one")
+                text = f"expected one response to {path}, got {len(responses)} messages"
+                raise EtcdError.told(Code.INTERNAL, text)
             return responses[0]
 
         answering = call.ended.addCallback(answer)
         if seconds is None:
             return answering
-        return answering.addBoth(_settled, self._clock.callLater(seconds, self._too_late, call, seconds))
+        return answering.addBoth(
+            _cancel_timer, self._clock.callLater(seconds, self._timed_out, call, seconds)
+        )
 
-    def _too_late(self, call: Call, seconds: float) -> None:
-        self._doubt()  # before the call ends: etcd minds pings of clients that have no calls
-        text = f"{self.authority} has not answered within {seconds:.3g} s"
-        error = UnansweredError(f"{text}; whether the request was carried out is not known")
+    def _timed_out(self, call: Call, seconds: float) -> None:
+        self._probe()  # ping before the RPC ends: etcd penalizes pings on a connection without streams
+        text = f"{self.authority} did not respond within {seconds:.3g} s"
+        error = UnansweredError(f"{text}; the outcome of the request is not known")
         error.code = Code.DEADLINE_EXCEEDED
         call.fail(Failure(error))
 
@@ -272,55 +277,55 @@ class Connection(Protocol):
         metadata: Sequence[Header] = (),
     ) -> Call:
         """
-        Begin a call; nothing is asked before its first `Call.send`.
+        Open a stream for an RPC.  No request is sent until the first `Call.send`.
 
         Args:
-            path: The method's.
-            received: Called with each response; what it raises ends the call.
-            seconds: How long somebody will wait, for the server to know.
-            metadata: As for `call`.
+            path: The gRPC method path.
+            received: Called with each response.  An exception from it fails the RPC.
+            seconds: The timeout to send to the server.  It is not enforced locally.
+            metadata: Additional request headers.
         """
         call = Call(self, METHODS[path].response, received, self._message_bytes_max)
         if not self.has_room:
-            call.ended.errback(UnsentError(self.fault or f"{self.authority} takes no more calls at a time"))
+            call.ended.errback(UnsentError(self.fault or f"{self.authority}: too many concurrent streams"))
             return call
         if not self._http2.streams:
-            self._lifetime.heard_at = self._clock.seconds()  # silence counts while somebody waits
-        head = self._heads.get(path)
+            self._lifetime.heard_at = self._clock.seconds()  # keepalive ignores time without RPCs
+        head = self._header_cache.get(path)
         if head is None:
-            head = self._heads[path] = encode(request_head(path, self.authority, self._scheme))
+            head = self._header_cache[path] = encode(request_head(path, self.authority, self._scheme))
         more = [*metadata] if seconds is None else [*metadata, timeout(seconds)]
         call.stream = self._http2.open(head + encode(more), call)
         return call
 
     def retire(self) -> None:
-        """Take no new calls, and hang up after the last one."""
-        self._retire("the connection is not needed any more")
+        """Drain the connection: accept no new RPCs, and close it after the last one finishes."""
+        self._retire("the client is draining the connection")
         self._flush()
 
     def close(self) -> None:
-        """Hang up; calls in progress fail."""
+        """Close the connection immediately, failing all RPCs in flight."""
         self._end("the connection was closed")
-        self.transport.abortConnection()  # any other way may take as long as the server likes
+        self.transport.abortConnection()  # the server could delay a graceful close indefinitely
 
-    # What calls call.
+    # Called by `Call`.
 
     def send(self, stream: ClientStream, body: bytes, end: bool) -> None:
-        """Send a part of a request, as soon as the server has room for it."""
+        """Send part of a request body as soon as flow control allows."""
         self._http2.request(stream, body, end)
         self._flush()
 
     def take(self, stream: ClientStream, length: int) -> None:
-        """Let the server send more, as so many bytes were taken."""
+        """Return ``length`` consumed bytes to the stream's receive window."""
         self._http2.consumed(stream, length)
         self._flush()
 
     def reset(self, stream: ClientStream) -> None:
-        """End a stream that nobody waits for any more."""
+        """Cancel a stream by sending RST_STREAM."""
         self._http2.reset(stream, ErrorCode.CANCEL)
         self._flush()
 
-    # What Twisted calls.
+    # Called by Twisted.
 
     def connectionMade(self) -> None:
         send_at_once(self.transport)
@@ -332,20 +337,20 @@ class Connection(Protocol):
         if self._is_over:
             return
         now = self._lifetime.heard_at = self._clock.seconds()
-        self._trust()
+        self._cancel_probe()
         for kind, stream, argument in self._http2.receive(data, now):
             if kind is EventKind.TERMINATED:
-                self._hang_up(f"it breaks off: {argument.reason}")
+                self._abort(f"HTTP/2 protocol error: {argument.reason}")
                 return
-            if stream.request.stream is not None:  # else it was given up while others were told
-                self._told(kind, stream.request, argument)
+            if stream.request.stream is not None:  # an earlier event's callback may have cancelled it
+                self._dispatch(kind, stream.request, argument)
         if self._http2.ready and not self.ready.called:
             self.ready.callback(None)
         if self._http2.going_away is not None:
-            self._retire(f"it ends the connection: {self._http2.going_away}")
+            self._retire(f"the server is closing the connection (GOAWAY): {self._http2.going_away}")
         self._flush()
 
-    def _told(self, kind: EventKind, call: Call, argument: Any) -> None:
+    def _dispatch(self, kind: EventKind, call: Call, argument: Any) -> None:
         if kind is EventKind.DATA:
             call.data(argument)
         elif kind is EventKind.OPENED:
@@ -353,17 +358,17 @@ class Connection(Protocol):
         elif kind is EventKind.ENDED:
             call.finish(argument)
         elif kind is EventKind.RESET:
-            reason = f"{self.authority}: it cut the call off, code {int(argument)}"
+            reason = f"{self.authority}: the server reset the stream with error code {int(argument)}"
             call.lose(reason, argument == ErrorCode.REFUSED_STREAM)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if reason.check(SSL.Error):
             why = refusal(reason)
         else:
-            why = f"it hung up: {reason.getErrorMessage().rstrip('.')}"
+            why = f"connection lost: {reason.getErrorMessage().rstrip('.')}"
         if not self._http2.ready and "certificate" not in why:
             other = "http://, without TLS" if self._scheme == "https" else "https://, with TLS"
-            why += f" (before it said anything; perhaps its URL begins with {other})"
+            why += f" (before the HTTP/2 handshake; check whether the endpoint needs {other})"
         self._end(why)
         self.lost.callback(None)
 
@@ -378,13 +383,13 @@ class Connection(Protocol):
         """The transport is closing; `connectionLost` follows."""
 
     def _flush(self) -> None:
-        """Hand the transport what there is, as long as it takes it."""
+        """Write pending frames until the transport pauses, and close the connection once it has drained."""
         http2 = self._http2
         while http2.out and not self._is_blocked and not self._is_over:
             out, http2.out = http2.out, []
             http2.written()
             self.transport.write(b"".join(out))
-            http2.release()  # the next part of large requests; it is bounded
+            http2.release()  # queue the next bounded chunk of any large request
         if self.fault and not http2.streams and not self._is_over:
             self._end(self.fault)
             self.transport.unregisterProducer()
@@ -396,36 +401,36 @@ class Connection(Protocol):
             self._lifetime.heard_at = now
         verdict = self._lifetime.check(now, bool(self._http2.streams))
         if verdict is Verdict.ABORT:
-            self._hang_up("it is silent")
+            self._abort("keepalive ping timed out")
             return
         if verdict is Verdict.PING:
             self._http2.ping()
             self._flush()
-        self._look = self._clock.callLater(
-            max(self._lifetime.due_at - now, LOOK_SECONDS_MIN), self._keep_alive
+        self._keepalive_timer = self._clock.callLater(
+            max(self._lifetime.due_at - now, CHECK_SECONDS_MIN), self._keep_alive
         )
 
-    def _doubt(self) -> None:
-        """Ask whether the server is there: one that is frozen keeps its connections."""
+    def _probe(self) -> None:
+        """Ping the server after an RPC timeout, because a frozen server keeps its connections open."""
         now = self._clock.seconds()
-        if now >= self._doubt_from and not self._is_over:
-            self._doubt_from = now + PING_SECONDS_MIN
-            self._doubting = self._clock.callLater(self._silence_seconds, self._hang_up, "it is silent")
+        if now >= self._next_probe_at and not self._is_over:
+            self._next_probe_at = now + PING_SECONDS_MIN
+            self._ping_timer = self._clock.callLater(self._silence_seconds, self._abort, "ping timed out")
             self._http2.ping()
             self._flush()
 
-    def _trust(self) -> None:
-        doubting, self._doubting = self._doubting, None
-        if doubting is not None and doubting.active():
-            doubting.cancel()
+    def _cancel_probe(self) -> None:
+        timer, self._ping_timer = self._ping_timer, None
+        if timer is not None and timer.active():
+            timer.cancel()
 
-    def _hang_up(self, reason: str) -> None:
+    def _abort(self, reason: str) -> None:
         if not self._is_over:
             self._end(reason)
             self.transport.abortConnection()
 
     def _retire(self, reason: str) -> None:
-        """Take no new calls."""
+        """Stop accepting new RPCs on this connection and record the reason."""
         if not self.fault:
             self.fault = f"{self.authority}: {reason}"
             if not self.ready.called:
@@ -433,20 +438,20 @@ class Connection(Protocol):
             self.retired.callback(None)
 
     def _end(self, reason: str) -> None:
-        """Fail all calls, and those to come."""
+        """Fail all RPCs in flight and reject future ones."""
         self._retire(reason)
         if self._is_over:
             return
         self._is_over = True
-        self._trust()
-        if self._look is not None and self._look.active():
-            self._look.cancel()
+        self._cancel_probe()
+        if self._keepalive_timer is not None and self._keepalive_timer.active():
+            self._keepalive_timer.cancel()
         for stream in list(self._http2.streams.values()):
             stream.request.lose(self.fault)
         self._http2.streams.clear()
 
 
-def _settled(result: Any, patience: IDelayedCall) -> Any:
-    if patience.active():
-        patience.cancel()
+def _cancel_timer(result: Any, timer: IDelayedCall) -> Any:
+    if timer.active():
+        timer.cancel()
     return result

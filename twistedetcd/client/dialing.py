@@ -1,4 +1,4 @@
-"""Connects to the servers that a client's endpoints name."""
+"""Endpoint parsing and connection establishment for the client."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from twistedetcd.protocols.tls import ClientTLS, TLSOptions
 
 class Target(NamedTuple):
     """
-    What an endpoint says.
+    A parsed endpoint address.
 
     Attributes:
-        scheme: http or https, unix or unixs; empty if it leaves to other flags whether there is TLS.
-        host: For unix and unixs the path of the socket.
-        port: For unix and unixs 0.
+        scheme: ``http``, ``https``, ``unix`` or ``unixs``.  If empty, the TLS options decide on TLS.
+        host: The hostname or IP address, or the path of a Unix socket.
+        port: The TCP port; 0 for a Unix socket.
     """
 
     scheme: str
@@ -35,7 +35,7 @@ class Target(NamedTuple):
 
     @property
     def authority(self) -> str:
-        """What the server is called."""
+        """The value of the HTTP/2 ``:authority`` header for this endpoint."""
         if self.scheme in _SOCKETS:
             return "localhost"
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
@@ -49,10 +49,10 @@ _SOCKETS = ("unix", "unixs")
 
 def parse_endpoint(text: str) -> Target:
     """
-    Read ``HOST:PORT``, ``http://HOST:PORT`` or ``https://HOST:PORT``.
+    Parse an endpoint of the form ``HOST:PORT``, ``http://HOST:PORT`` or ``https://HOST:PORT``.
 
     Raises:
-        ValueError: It is none of them.
+        ValueError: The endpoint is malformed.
     """
     scheme, _, place = text.strip().rpartition("://")
     host, _, port = place.removesuffix("/").rpartition(":")
@@ -61,16 +61,16 @@ def parse_endpoint(text: str) -> Target:
         or not host.strip("[]")
         or not (port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) <= 65535)
     ):
-        raise ValueError(f"{text!r} is no HOST:PORT")
+        raise ValueError(f"invalid endpoint {text!r}: expected HOST:PORT")
     return Target(scheme, host.removeprefix("[").removesuffix("]"), int(port))
 
 
 def parse_any_endpoint(text: str) -> Target:
     """
-    Read what `parse_endpoint` reads, or ``unix://PATH``, or ``unixs://PATH`` for one with TLS.
+    Parse a TCP endpoint like `parse_endpoint`, or a Unix socket: ``unix://PATH`` or ``unixs://PATH`` (TLS).
 
     Raises:
-        ValueError: It is none of them.
+        ValueError: The endpoint is malformed.
     """
     scheme, found, path = text.strip().partition("://")
     if found and path and scheme in _SOCKETS:
@@ -80,20 +80,20 @@ def parse_any_endpoint(text: str) -> Target:
 
 class Dialer:
     """
-    Connects to servers.
+    Opens gRPC connections over TCP or Unix sockets, with or without TLS.
 
     Args:
         reactor: The reactor.
-        tls: How to speak TLS to an endpoint that leaves it to us; ``None`` for not at all.  An endpoint that
-            says https has it anyway, and one that says http never, as with etcd's clients.
-        dial_seconds: The longest time that it may take to connect.
-        ping_seconds: After so much silence, while there are calls, to ask whether the server is there; at
-            least `PING_SECONDS_MIN`.
-        silence_seconds: How long to wait for a sign of life then.
-        message_bytes_max: The longest message that is taken.
+        tls: The TLS options.  An endpoint without a scheme uses TLS only if they are given.  As in etcd's
+            clients, ``https`` endpoints always use TLS and ``http`` endpoints never do.
+        dial_seconds: The timeout for establishing a connection.
+        ping_seconds: Time without incoming data, while RPCs are in flight, before sending a keepalive ping.
+            At least `PING_SECONDS_MIN`.
+        silence_seconds: Time to wait for a reply to a ping before closing the connection.
+        message_bytes_max: Maximum size of a response message.
 
     Raises:
-        TLSFileError: The files of TLS cannot be used.
+        TLSFileError: A certificate or key file cannot be loaded.
     """
 
     def __init__(
@@ -119,17 +119,17 @@ class Dialer:
 
     async def connect(self, target: Target) -> Connection:
         """
-        Connect to a server, and wait until it says that it speaks HTTP/2.
+        Connect to a server and wait for its HTTP/2 preface.
 
         Raises:
-            UnsentError: It is not reached in time, or is no etcd; the text says why.
+            UnsentError: The connection failed or timed out, or the server does not speak HTTP/2.
         """
         connecting = Deferred.fromCoroutine(self._connect(target))
 
-        def too_late(result: object, seconds: float) -> Failure:
-            return Failure(UnsentError(f"{target} is not reached within {seconds:g} s"))
+        def timed_out(result: object, seconds: float) -> Failure:
+            return Failure(UnsentError(f"cannot connect to {target} within {seconds:g} s"))
 
-        return await connecting.addTimeout(self._dial_seconds, self._reactor, too_late)
+        return await connecting.addTimeout(self._dial_seconds, self._reactor, timed_out)
 
     async def _connect(self, target: Target) -> Connection:
         is_secure = target.scheme in ("https", "unixs") or (not target.scheme and self._is_secure)
@@ -140,14 +140,14 @@ class Dialer:
         try:
             connection: Any = await self._endpoint(target, is_secure).connect(factory)
         except (ConnectError, DNSLookupError) as error:
-            raise UnsentError(f"{target} is not reached: {str(error).rstrip('.')}") from error
+            raise UnsentError(f"cannot connect to {target}: {str(error).rstrip('.')}") from error
         try:
             await connection.ready
         except CancelledError:
             connection.close()
             await connection.lost
             raise
-        assert isinstance(connection, Connection), "the factory makes no others"
+        assert isinstance(connection, Connection), "the factory builds only Connection objects"
         if connection.fault:
             await connection.lost
             raise UnsentError(connection.fault)
@@ -157,12 +157,12 @@ class Dialer:
         if not is_secure:
             return self._plain(target)
         name = target.host
-        if target.scheme in _SOCKETS:  # as with etcd's clients
+        if target.scheme in _SOCKETS:  # like etcd's clients, use the socket's file name as the server name
             name = name.rpartition("/")[2].partition(":")[0]
         return SecureEndpoint(self._tls.creator(name), self._plain(target), self._reactor)
 
     def _plain(self, target: Target) -> IStreamClientEndpoint:
-        """Return the endpoint without TLS."""
+        """Return the plaintext Twisted endpoint for a target."""
         if target.scheme in _SOCKETS:
             return UNIXClientEndpoint(self._reactor, target.host, self._dial_seconds)
         return NamedEndpoint(self._reactor, self._names, target.host, target.port, self._dial_seconds)

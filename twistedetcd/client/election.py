@@ -1,4 +1,4 @@
-"""Elections: of all candidates for a name one leads, and proclaims a value."""
+"""Leader election: one of the candidates for a name becomes leader and publishes a value."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ if TYPE_CHECKING:
 
 class Leadership:
     """
-    The office of a leader; ``async with`` resigns at the end.
+    The leadership won by `Election.campaign`.  Used with ``async with``, it resigns on exit.
 
     Args:
-        client: Makes the calls.
-        place: The leader's, at the head of the queue.
-        lease: Its lease: when that has ended (`Lease.ended`), somebody else may lead.
+        client: The client used for RPCs.
+        place: The leader's position at the head of the candidate queue.
+        lease: The lease attached to the leader's key.
 
     Attributes:
-        key: The leader's key, which has the value that it proclaims.
-        lease: See above.
+        key: The leader's key, which holds the proclaimed value.
+        lease: The leader's lease.  Once `Lease.ended` fires, another candidate may be leader.
     """
 
     def __init__(self, client: EtcdClient, place: Place, lease: Lease) -> None:
@@ -41,11 +41,11 @@ class Leadership:
 
     def proclaim(self, value: bytes) -> Deferred[None]:
         """
-        Set the value that observers see.
+        Publish a new leader value to the election's observers.
 
         Raises:
-            ElectionNotLeaderError: Somebody else leads now.
-            EtcdError: The members refused.
+            ElectionNotLeaderError: This candidate is no longer the leader.
+            EtcdError: The request failed.
         """
         return Deferred.fromCoroutine(self._proclaim(value))
 
@@ -55,7 +55,7 @@ class Leadership:
             raise ElectionNotLeaderError
 
     def resign(self) -> Deferred[None]:
-        """Let the next candidate lead; fails as `Lease.revoke` does."""
+        """Resign by revoking the lease, so the next candidate becomes leader.  Fails like `Lease.revoke`."""
         return self.lease.revoke()
 
     async def __aenter__(self) -> Leadership:
@@ -69,12 +69,12 @@ class Leadership:
 
 class Election:
     """
-    An election.
+    A named leader election, which a client can campaign in or observe.
 
     Args:
-        client: Makes the calls.
-        name: Its name.
-        ttl_seconds: After how long the next candidate leads if a leader is gone.
+        client: The client used for RPCs.
+        name: The election's name, used as the prefix of the candidates' keys.
+        ttl_seconds: The lease TTL, which is the failover time after a leader dies.
     """
 
     def __init__(self, client: EtcdClient, name: bytes, ttl_seconds: int = TTL_SECONDS) -> None:
@@ -84,11 +84,11 @@ class Election:
 
     def campaign(self, value: bytes) -> Deferred[Leadership]:
         """
-        Become a candidate, and wait until this one leads.  Cancel it to give up.
+        Become a candidate and wait to be elected.  Cancel the Deferred to withdraw.
 
         Raises:
-            SessionExpiredError: The lease was lost meanwhile.
-            EtcdError: The members refused.
+            SessionExpiredError: The candidate's lease expired while it was waiting.
+            EtcdError: A request failed.
         """
         return Deferred.fromCoroutine(self._campaign(value))
 
@@ -102,7 +102,7 @@ class Election:
         return Leadership(self._client, place, lease)
 
     def leader(self) -> Deferred[KeyValue | None]:
-        """The leader's key, with what it has proclaimed; ``None`` if nobody leads."""
+        """Return the current leader's key and proclaimed value, or ``None`` if there is no leader."""
         return Deferred.fromCoroutine(self._leader())
 
     async def _leader(self) -> KeyValue | None:
@@ -119,7 +119,7 @@ class Election:
         return found.kvs[0] if found.kvs else None
 
     async def observe(self) -> AsyncIterator[KeyValue]:
-        """Each leader, and each value that it proclaims, beginning with the present one."""
+        """Yield the current leader's key and value, and again whenever the leader or its value changes."""
         known = None
         while True:
             leader = await self.leader()

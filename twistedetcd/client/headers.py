@@ -1,4 +1,4 @@
-"""What gRPC's clients say in headers, and what those of an answer mean (grpc's PROTOCOL-HTTP2.md)."""
+"""Building gRPC request headers and interpreting response headers (see gRPC's PROTOCOL-HTTP2.md)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from twistedetcd.errors import Code, EtcdError
 from twistedetcd.protocols.hpack import Header
 from twistedetcd.protocols.metadata import is_grpc, text
 
-_MILLISECONDS_MAX = 99_999_999  # a timeout has eight digits at most
+_MILLISECONDS_MAX = 99_999_999  # grpc-timeout allows at most eight digits
 _HTTP_CODES = {
     b"400": Code.INTERNAL,
     b"401": Code.UNAUTHENTICATED,
@@ -21,11 +21,11 @@ _HTTP_CODES = {
     b"503": Code.UNAVAILABLE,
     b"504": Code.UNAVAILABLE,
 }
-"""What the status of an answer without gRPC's own means (grpc's http-grpc-status-mapping.md)."""
+"""The gRPC code for each HTTP status, used if ``grpc-status`` is absent (http-grpc-status-mapping.md)."""
 
 
 def request_head(path: str, authority: str, scheme: str) -> list[Header]:
-    """The headers that all calls of a method have."""
+    """Return the request headers that are the same for every RPC to a method."""
     return [
         (b":method", b"POST"),
         (b":scheme", scheme.encode()),
@@ -34,12 +34,12 @@ def request_head(path: str, authority: str, scheme: str) -> list[Header]:
         (b"content-type", b"application/grpc"),
         (b"user-agent", b"grpc-python-twistedetcd"),
         (b"te", b"trailers"),
-        (b"client-api-version", ETCD_VERSION.encode()),  # etcd counts requests by it
+        (b"client-api-version", ETCD_VERSION.encode()),  # a label of etcd's request metrics
     ]
 
 
 def timeout(seconds: float) -> Header:
-    """The header that tells the server how long somebody waits."""
+    """Return the ``grpc-timeout`` header for a timeout in seconds."""
     milliseconds = max(1, round(seconds * 1000))
     if milliseconds <= _MILLISECONDS_MAX:
         return b"grpc-timeout", b"%dm" % milliseconds
@@ -47,24 +47,24 @@ def timeout(seconds: float) -> Header:
 
 
 def stranger(head: Fields) -> EtcdError | None:
-    """Why an answer that begins like this does not come from an etcd; ``None`` if it may."""
+    """Return an error if the response headers are not those of a gRPC server, or else ``None``."""
     status, kind = head[b":status"], head.get(b"content-type", b"")
     if b"grpc-status" in head or (status == b"200" and is_grpc(kind)):
         return None
     return EtcdError.told(
         _HTTP_CODES.get(status, Code.UNKNOWN),
-        f"HTTP status {text(status)} with content type {text(kind) or 'none'} is no answer of an etcd, or "
-        "something in between does not pass gRPC on: check the endpoint",
+        f"HTTP status {text(status)} with content type {text(kind) or 'none'} is not a gRPC response: "
+        "check that the endpoint is an etcd server and that any proxy supports gRPC",
     )
 
 
 def outcome(last: Fields) -> EtcdError | None:
-    """What an answer that ends like this says; ``None`` if all is well."""
+    """Return the error reported in a response's trailers, or ``None`` if the status is OK."""
     status = last.get(b"grpc-status", b"")
     if status == b"0":
         return None
     if not status.isdigit():
-        return EtcdError.told(Code.INTERNAL, "the answer broke off: it has no status")
+        return EtcdError.told(Code.INTERNAL, "the response ended without a gRPC status")
     number = int(status)
     code = Code(number) if number in Code.__members__.values() else Code.UNKNOWN
     return EtcdError.told(code, unquote(text(last.get(b"grpc-message", b""))))

@@ -1,7 +1,7 @@
 """
-The client's side of HTTP/2 (RFC 9113) as a state machine: bytes in, events out, bytes out.
+The client side of HTTP/2 (RFC 9113) as a sans-I/O state machine: bytes in, events and bytes out.
 
-It shares windows, settings and the limits of floods with the server's side, `twistedetcd.protocols.http2`.
+It shares flow control, settings and flood limits with the server side, `twistedetcd.protocols.http2`.
 """
 
 from __future__ import annotations
@@ -45,19 +45,19 @@ from twistedetcd.protocols.hpack import Decoder, HeaderBlockError, HeaderListToo
 from twistedetcd.protocols.sending import TURN_BYTES_MAX
 
 Fields = dict[bytes, bytes]
-"""A header list; of a name that comes twice the last value."""
+"""Decoded header fields.  If a name is repeated, the last value wins."""
 
 TLS_ALERT = b"\x15\x03"
-"""How a server begins that expects TLS, and hears none."""
+"""The first bytes of the alert that a TLS server sends to a plaintext client."""
 
 
 class ClientStream(Stream):
     """
-    A request and its response.
+    The client-side state of one HTTP/2 stream.
 
     Attributes:
-        half_closed: The request is complete; its end may still wait for a window.
-        head: The response's first fields; ``None`` until they have come.
+        half_closed: Whether the request is complete.  Part of it may still be queued by flow control.
+        head: The response headers; ``None`` until they arrive.
     """
 
     half_closed = False
@@ -66,16 +66,15 @@ class ClientStream(Stream):
 
 class ClientConnection(Control):
     """
-    One connection to a server.
+    The client-side state of one HTTP/2 connection.
 
-    Its events are those of `EventKind`: a stream is OPENED when the response begins (argument: its `Fields`),
-    then comes DATA, to be given back with `consumed`, and it has ENDED (argument: the last `Fields`, which
-    are the first ones if there are no others).  A stream that is RESET with REFUSED_STREAM is one that the
-    server has not looked at.
+    Each stream produces these `EventKind` events: OPENED, with the response headers; DATA, which the caller
+    acknowledges with `consumed`; and ENDED, with the trailers, or the headers if there are no trailers.
+    RESET with REFUSED_STREAM means that the server did not process the stream.
 
     Attributes:
-        going_away: The server takes no new streams; why, in its words.
-        streams_max: How many streams the server allows at a time.
+        going_away: The reason given in the server's GOAWAY frame; ``None`` until one arrives.
+        streams_max: The server's limit on concurrent streams.
     """
 
     def __init__(self) -> None:
@@ -85,7 +84,7 @@ class ClientConnection(Control):
         self._last_id = -1
         self._buffer = b""
         self._decoder = Decoder()
-        self._remembered: dict[bytes, Fields] = {}
+        self._header_cache: dict[bytes, Fields] = {}
         self._block: tuple[int, int, list[bytes]] | None = None  # stream id, flags, parts: HEADERS not ended
         self._received = 0  # bytes of DATA since our last WINDOW_UPDATE for the connection
         settings = SETTING.pack(2, 0) + SETTING.pack(4, STREAM_WINDOW)  # no ENABLE_PUSH; INITIAL_WINDOW_SIZE
@@ -94,18 +93,18 @@ class ClientConnection(Control):
 
     @property
     def ready(self) -> bool:
-        """Whether the server has said that it speaks HTTP/2."""
+        """Whether the server's initial SETTINGS frame has arrived."""
         return not self._settings_due
 
     @property
     def has_room(self) -> bool:
-        """Whether a new stream may begin now."""
+        """Whether the concurrency limit and the remaining stream IDs allow another stream."""
         return len(self.streams) < self.streams_max and self._last_id < WINDOW_MAX - 2
 
     # Requests.
 
     def open(self, block: bytes, request: Any) -> ClientStream:
-        """Begin a stream with a header block of at most one frame; ``request`` stays with it."""
+        """Open a stream with a header block that fits in one frame, and attach ``request`` to it."""
         self._last_id += 2
         stream = ClientStream(self._last_id, request, self._peer_initial_window, False)
         self.streams[stream.id] = stream
@@ -113,7 +112,7 @@ class ClientConnection(Control):
         return stream
 
     def request(self, stream: ClientStream, body: bytes, end: bool) -> None:
-        """Send a part of the request's body, as the windows allow; with ``end`` it is the last one."""
+        """Send part of the request body, subject to flow control.  ``end`` marks the last part."""
         if stream.id not in self.streams or stream.half_closed:
             return
         stream.half_closed = end
@@ -131,7 +130,7 @@ class ClientConnection(Control):
             self.send_trailers(stream, b"")
 
     def send_headers(self, stream: Stream, block: bytes, end: bool = False) -> None:
-        """See `Sender.send_headers`; a request ends without trailers, and its response follows."""
+        """End a request with an empty DATA frame instead of trailers, keeping the stream for the response."""
         if stream.id in self.streams:
             self.out.append(frame(DATA, END_STREAM, stream.id))
 
@@ -139,10 +138,10 @@ class ClientConnection(Control):
 
     def receive(self, data: bytes, now: float) -> list[Event]:
         """
-        Take in the next bytes, cut anywhere, at a time in seconds.
+        Parse a chunk of bytes received at time ``now`` (in seconds) and return the resulting events.
 
-        A fault of the server never raises: it is reported as TERMINATED, which comes last.  All streams are
-        over then, and nothing more is read.
+        A protocol error by the server is not raised but reported as a final TERMINATED event, after which
+        all streams are closed and further input is ignored.
         """
         events: list[Event] = []
         if self.closed:
@@ -158,12 +157,14 @@ class ClientConnection(Control):
     def _receive(self, data: bytes, events: list[Event]) -> None:
         at, end = 0, len(data)
         if self._settings_due:
-            self._check_greeting(data)
+            self._check_preface(data)
         while end - at >= 9:
             high, low, kind, flags, stream_id = unpack_header(data, at)
             length = high << 8 | low
             if length > FRAME_BYTES_MAX:
-                raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, f"a frame of {length} bytes")
+                raise ConnectionFaultError(
+                    ErrorCode.FRAME_SIZE_ERROR, f"a frame of {length} bytes is too large"
+                )
             start = at + 9
             stop = start + length
             if stop > end:
@@ -171,7 +172,7 @@ class ClientConnection(Control):
             at = stop
             try:
                 self._frame(kind, flags, stream_id & WINDOW_MAX, data[start:stop], events)
-            except StreamFaultError as fault:  # whoever breaks one rule may break others (RFC 9113, 5.4.1)
+            except StreamFaultError as fault:  # treated as a connection error (RFC 9113, 5.4.1)
                 raise ConnectionFaultError(fault.code, str(fault)) from fault
         self._buffer = data[at:]
         if self._window_opened:
@@ -182,13 +183,14 @@ class ClientConnection(Control):
             self._received = 0
 
     @staticmethod
-    def _check_greeting(data: bytes) -> None:
-        """Refuse a server whose first frame is not SETTINGS (RFC 9113, 3.4), as soon as that is clear."""
+    def _check_preface(data: bytes) -> None:
+        """Reject a server whose first frame is not SETTINGS (RFC 9113, 3.4), based on its first bytes."""
         if data.startswith(TLS_ALERT):
-            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "it expects TLS: its URL begins with https")
+            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "the server expects TLS; use https://")
         if len(data) > 3 and (data[0] or data[3] != SETTINGS):
             raise ConnectionFaultError(
-                ErrorCode.PROTOCOL_ERROR, f"it does not speak HTTP/2, so it is no etcd; it says {data[:24]!r}"
+                ErrorCode.PROTOCOL_ERROR,
+                f"the server does not speak HTTP/2 (it sent {data[:24]!r}); check that the endpoint is etcd",
             )
 
     def _frame(self, kind: int, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
@@ -204,13 +206,13 @@ class ClientConnection(Control):
         self._check_begun(stream_id, "DATA")
         self._received += length
         stream: ClientStream | None = self.streams.get(stream_id)
-        if stream is None:  # one that we gave up, and the server did not know yet
+        if stream is None:  # the server sent this before it saw our RST_STREAM
             return
         if stream.head is None:
             raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, "DATA before HEADERS")
         stream.receive_window -= length
         if stream.receive_window < 0:
-            raise StreamFaultError(stream_id, ErrorCode.FLOW_CONTROL_ERROR, "DATA beyond the window")
+            raise StreamFaultError(stream_id, ErrorCode.FLOW_CONTROL_ERROR, "DATA exceeds the stream window")
         data = unpadded(payload) if flags & PADDED else payload
         self.consumed(stream, length - len(data))
         if data:
@@ -221,7 +223,7 @@ class ClientConnection(Control):
             self._allowances.spend(EMPTY_FRAMES, self._now)
 
     def consumed(self, stream: Stream, length: int) -> None:
-        """Let the server send more, as the layer above is done with ``length`` bytes of a stream's data."""
+        """Return ``length`` bytes that the caller has processed to the stream's receive window."""
         stream.unconsumed += length
         if stream.unconsumed >= STREAM_WINDOW // 2 and stream.id in self.streams:
             stream.receive_window += stream.unconsumed
@@ -245,26 +247,26 @@ class ClientConnection(Control):
         _, first_flags, parts = self._block
         parts.append(payload)
         if len(parts) > CONTINUATIONS_MAX or sum(map(len, parts)) > HEADER_BLOCK_BYTES_MAX:
-            raise ConnectionFaultError(ErrorCode.ENHANCE_YOUR_CALM, "a header block that is too large")
+            raise ConnectionFaultError(ErrorCode.ENHANCE_YOUR_CALM, "response header block is too large")
         if flags & END_HEADERS:
             self._block = None
             self._fields(stream_id, first_flags, b"".join(parts), events)
 
     def _fields(self, stream_id: int, flags: int, block: bytes, events: list[Event]) -> None:
-        fields = self._remembered.get(block) or self._decode(block)
+        fields = self._header_cache.get(block) or self._decode(block)
         stream: ClientStream | None = self.streams.get(stream_id)
         if stream is None:
             return
         is_last = bool(flags & END_STREAM)
         if stream.head is None:
             if b":status" not in fields:
-                raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, "a response without its status")
+                raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, "response has no :status header")
             if fields[b":status"].startswith(b"1") and not is_last:
                 return  # an interim response (RFC 9113, 8.1)
             stream.head = fields
             events.append((EventKind.OPENED, stream, fields))
         elif not is_last:
-            raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, "HEADERS inside a response")
+            raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, "trailers without END_STREAM")
         if is_last:
             self._ended(stream, fields, events)
 
@@ -273,25 +275,25 @@ class ClientConnection(Control):
             fields = dict(self._decoder.decode(block))
         except (HeaderBlockError, HeaderListTooLargeError) as error:
             raise ConnectionFaultError(ErrorCode.COMPRESSION_ERROR, str(error)) from error
-        if self._decoder.touched:  # the same bytes may now mean something else
-            self._remembered.clear()
-        elif len(self._remembered) < REMEMBERED_BLOCKS_MAX and len(block) < FRAME_BYTES_MAX:
-            self._remembered[block] = fields
+        if self._decoder.touched:  # the HPACK dynamic table changed, so cached blocks are stale
+            self._header_cache.clear()
+        elif len(self._header_cache) < REMEMBERED_BLOCKS_MAX and len(block) < FRAME_BYTES_MAX:
+            self._header_cache[block] = fields
         return fields
 
     def _ended(self, stream: ClientStream, fields: Fields, events: list[Event]) -> None:
         incomplete = stream.queue is not None or not stream.half_closed
         self._drop(stream.id)
-        if incomplete:  # nobody will read the rest of the request
+        if incomplete:  # the server will not read the rest of the request
             self.out.append(frame(RST_STREAM, 0, stream.id, int(ErrorCode.CANCEL).to_bytes(4, "big")))
         events.append((EventKind.ENDED, stream, fields))
 
     def _on_rst_stream(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) != 4:
-            raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "RST_STREAM size")
+            raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "RST_STREAM frame has an invalid length")
         self._check_begun(stream_id, "RST_STREAM")
         stream = self._drop(stream_id)
-        if stream is not None:  # else it follows a whole response (RFC 9113, 8.1)
+        if stream is not None:  # a reset may follow a complete response (RFC 9113, 8.1)
             events.append((EventKind.RESET, stream, int.from_bytes(payload, "big")))
 
     def _on_settings(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
@@ -310,7 +312,7 @@ class ClientConnection(Control):
         self._allowances.spend(IDLE_FRAMES, self._now)
 
     def _on_push_promise(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
-        raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "PUSH_PROMISE, which was switched off")
+        raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "received PUSH_PROMISE, but push is disabled")
 
 
 _FRAMES = (

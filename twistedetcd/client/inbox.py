@@ -1,8 +1,8 @@
 """
-What a client that blocks says and hears on a connection, as a state machine on the codec of ``protocols``.
+A minimal sans-I/O gRPC codec for the blocking client, built on the HTTP/2 framing in ``protocols``.
 
-It is quick enough for the load of a benchmark, and knows no more than that needs: requests fit a stream's
-first window.  Applications have `twistedetcd.client.http2`.
+It is fast enough to generate benchmark load and supports only what that requires: each request must fit a
+stream's initial flow-control window.  Applications use `twistedetcd.client.http2` instead.
 """
 
 from __future__ import annotations
@@ -42,15 +42,15 @@ _RESETS: dict[int, bytes] = {
     ErrorCode.CANCEL: b"1",
     ErrorCode.ENHANCE_YOUR_CALM: b"8",
 }
-"""The status of a call that was reset, by the reset's code (gRPC over HTTP/2, "Errors"); 13 for others."""
+"""The gRPC status for each RST_STREAM code (gRPC over HTTP/2, "Errors").  Others map to 13, INTERNAL."""
 
 
 class Answer(NamedTuple):
     """
-    How one call ended.
+    The complete response to one RPC.
 
     Attributes:
-        stream_id: Of the call.
+        stream_id: The RPC's HTTP/2 stream ID.
         status: The value of ``grpc-status``; empty when the server sent none.
         text: The value of ``grpc-message``.
         body: The bytes of all DATA frames.
@@ -67,11 +67,11 @@ class Answer(NamedTuple):
 
 
 class ServerFaultError(Exception):
-    """The server hung up, or sent what an HTTP/2 server for gRPC does not send."""
+    """The server closed the connection, or sent frames that are not valid gRPC over HTTP/2."""
 
 
 class CallError(Exception):
-    """A call was answered with a status other than OK."""
+    """An RPC ended with a gRPC status other than OK."""
 
     def __init__(self, answer: Answer) -> None:
         super().__init__(f"status {answer.status.decode()}: {unquote(answer.text.decode())}")
@@ -80,30 +80,30 @@ class CallError(Exception):
 
 class Inbox:
     """
-    Parses what a server sends on one connection.
+    A parser for the HTTP/2 frames that a gRPC server sends on one connection.
 
-    Only the connection's window is kept: a request must fit the window that a stream begins with.
+    It tracks only the connection-level window, so each request must fit a stream's initial window.
     """
 
     def __init__(self) -> None:
         window = (WINDOW_MAX - DEFAULT_WINDOW).to_bytes(4, "big")
         settings = SETTING.pack(4, WINDOW_MAX) + SETTING.pack(2, 0)  # INITIAL_WINDOW_SIZE; no ENABLE_PUSH
         self.out: list[bytes] = [PREFACE, frame(SETTINGS, 0, 0, settings), frame(WINDOW_UPDATE, 0, 0, window)]
-        """What must be written; the owner empties it."""
+        """Outgoing frames.  The caller writes them to the socket and clears the list."""
         self.window = DEFAULT_WINDOW
-        """Bytes of DATA that the server will still take; the owner subtracts what it sends."""
+        """The connection's remaining send window in bytes.  The caller subtracts the DATA it sends."""
         self._decoder = Decoder()
-        self._remembered: dict[bytes, tuple[bytes, bytes]] = {}
+        self._header_cache: dict[bytes, tuple[bytes, bytes]] = {}
         self._bodies: dict[int, bytes | bytearray] = {}
         self._rest = b""
         self._received = 0
 
     def receive(self, data: bytes) -> list[Answer]:
         """
-        Take in the next bytes, cut anywhere.
+        Parse a chunk of received bytes and return the responses that it completes.
 
         Raises:
-            ServerFaultError: The server gave up the connection or broke its rules.
+            ServerFaultError: The server sent GOAWAY or violated the protocol.
         """
         if self._rest:
             data = self._rest + data
@@ -116,7 +116,7 @@ class Inbox:
             stop = start + (high << 8 | low)
             if stop > end:
                 if stop - start > FRAME_BYTES_MAX:
-                    raise ServerFaultError(f"a frame of {stop - start} bytes")
+                    raise ServerFaultError(f"the server sent an oversized frame of {stop - start} bytes")
                 break
             at = stop
             if kind == DATA and not flags & (PADDED | END_STREAM):
@@ -125,18 +125,18 @@ class Inbox:
                 if before is None:
                     bodies[stream_id] = data[start:stop]
                 else:
-                    # Large ones come in thousands of frames.
+                    # Append in place: a large response spans thousands of frames.
                     held = before if isinstance(before, bytearray) else bytearray(before)
                     held += data[start:stop]
                     bodies[stream_id] = held
             elif kind == HEADERS and flags & END_HEADERS and not flags & (PADDED | PRIORITIZED):
                 block = data[start:stop]
-                status, text = self._remembered.get(block) or self._fields(block)
+                status, text = self._header_cache.get(block) or self._fields(block)
                 if flags & END_STREAM:
                     answers.append(Answer(stream_id, status, text, bodies.pop(stream_id, b"")))
             elif kind == RST_STREAM:
                 code = int.from_bytes(data[start:stop], "big")
-                if code != ErrorCode.NO_ERROR:  # which follows a whole answer (RFC 9113, 8.1)
+                if code != ErrorCode.NO_ERROR:  # NO_ERROR follows a complete response (RFC 9113, 8.1)
                     status, text = _RESETS.get(code, b"13"), b"the server reset the stream, code %d" % code
                     answers.append(Answer(stream_id, status, text, bodies.pop(stream_id, b"")))
             else:
@@ -148,7 +148,7 @@ class Inbox:
         return answers
 
     def take_bodies(self) -> dict[int, bytes]:
-        """Return what has come of incomplete responses, by stream; for streams that last."""
+        """Remove and return the data received so far on unfinished streams, keyed by stream ID."""
         bodies, self._bodies = self._bodies, {}
         return {stream_id: bytes(body) for stream_id, body in bodies.items()}
 
@@ -156,12 +156,12 @@ class Inbox:
         try:
             headers = dict(self._decoder.decode(block))
         except (HeaderBlockError, HeaderListTooLargeError) as error:
-            raise ServerFaultError(f"headers that cannot be read: {error}") from error
+            raise ServerFaultError(f"cannot decode the response headers: {error}") from error
         fields = headers.get(b"grpc-status", b""), headers.get(b"grpc-message", b"")
-        if self._decoder.touched:  # the same bytes may now mean something else
-            self._remembered.clear()
-        elif len(self._remembered) < REMEMBERED_BLOCKS_MAX:
-            self._remembered[block] = fields
+        if self._decoder.touched:  # the HPACK dynamic table changed, so cached blocks are stale
+            self._header_cache.clear()
+        elif len(self._header_cache) < REMEMBERED_BLOCKS_MAX:
+            self._header_cache[block] = fields
         return fields
 
     def _control(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
@@ -183,7 +183,7 @@ class Inbox:
 def request_headers(
     path: bytes, authority: bytes, token: bytes = b"", scheme: bytes = b"http"
 ) -> list[Header]:
-    """What grpc-go sends, in its order, and after it a user's token."""
+    """Return the request headers that grpc-go sends, in the same order, followed by any auth token."""
     headers = [
         (b":method", b"POST"),
         (b":scheme", scheme),
@@ -197,10 +197,10 @@ def request_headers(
 
 
 def request_frames(stream_id: int, block: bytes, message: bytes) -> bytes:
-    """A whole request; the body is cut into frames that every server must take."""
+    """Encode a unary request as HEADERS and DATA frames within HTTP/2's default frame size limit."""
     body = b"\0" + len(message).to_bytes(4, "big") + message
     if len(body) > DEFAULT_WINDOW:
-        raise ValueError(f"a request of {len(body)} bytes does not fit a stream's first window")
+        raise ValueError(f"a request of {len(body)} bytes exceeds the initial HTTP/2 stream window")
     pieces = [body[at : at + FRAME_BYTES_MAX] for at in range(0, len(body), FRAME_BYTES_MAX)]
     parts = [frame(HEADERS, END_HEADERS, stream_id, block)]
     parts += [frame(DATA, 0, stream_id, piece) for piece in pieces[:-1]]

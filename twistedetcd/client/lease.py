@@ -1,4 +1,4 @@
-"""Leases that an application keeps."""
+"""Client-side leases with automatic keepalive."""
 
 from __future__ import annotations
 
@@ -15,39 +15,39 @@ from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest
 
 ANSWER_SECONDS = 1.0
-"""How long to wait for a renewal before it is asked for again."""
+"""Time to wait for a keepalive response before retrying."""
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
 T = TypeVar("T")
 
 
-def _if_gone(failure: Failure) -> None:
+def _ignore_not_found(failure: Failure) -> None:
     failure.trap(LeaseNotFoundError)
 
 
-def _refused(failure: Failure) -> None:
+def _ignore_etcd_error(failure: Failure) -> None:
     failure.trap(EtcdError)
 
 
 class Lease:
     """
-    A lease, renewed until it is revoked or lost: three times in its TTL, on whatever connection there is.
+    A lease that is renewed three times per TTL, over any available connection, until revoked or lost.
 
-    A renewal that is not answered within a second is asked for again, in a call that another member may get.
+    A keepalive that gets no response within a second is retried on a new stream, possibly to another member.
 
-    ``async with`` revokes it at the end.
+    Used with ``async with``, the lease is revoked on exit.
 
     Args:
-        channel: Leads to the members.
-        clock: Tells when to renew it.
-        id: Its number; keys are put with it.
-        ttl_seconds: How long it lasts without being renewed.
+        channel: The channel to the cluster.
+        clock: Schedules renewals.
+        id: The lease ID.  Pass it to ``put`` to attach a key.
+        ttl_seconds: The time after which the lease expires unless renewed.
 
     Attributes:
-        ended: Fires when it is over: revoked, or not renewed in time, or `stop` was called.  One that cannot
-            be renewed counts as lost when its time is up here, which is no later than at the members.
-        is_over: Whether that has happened.
-        is_revoking: Whether the members have been asked to end it, and have not answered.
+        ended: Fires when the lease is revoked, expires, or `stop` is called.  If renewals fail, the lease is
+            considered expired when its TTL elapses locally, which is no later than on the servers.
+        is_over: Whether ``ended`` has fired.
+        is_revoking: Whether a revoke request is in flight.
     """
 
     def __init__(self, channel: IChannel, clock: IReactorTime, id: int, ttl_seconds: int) -> None:
@@ -57,52 +57,52 @@ class Lease:
         self.is_over = False
         self._channel = channel
         self._clock = clock
-        self._until = clock.seconds() + ttl_seconds
-        self._asked_at: float | None = None
-        """When the renewal was asked for that is not answered yet."""
+        self._expires_at = clock.seconds() + ttl_seconds
+        self._sent_at: float | None = None
+        """The send time of the keepalive request in flight, if there is one."""
         self._call: IOpenCall | None = None
         self._next: IDelayedCall | None = None
-        self._needing: set[Deferred[Any]] = set()
+        self._dependents: set[Deferred[Any]] = set()
         self.is_revoking = False
         self._revoked: Waiting[None] = Waiting()
         self._renew()
 
     def _renew(self) -> None:
-        """Ask for a renewal, and again until it is answered."""
+        """Send a keepalive request, and schedule a retry in case no response arrives."""
         now = self._clock.seconds()
-        if now >= self._until:
+        if now >= self._expires_at:
             self.stop()
             return
-        pause = min(ANSWER_SECONDS, self.ttl_seconds / 3, self._until - now)
+        pause = min(ANSWER_SECONDS, self.ttl_seconds / 3, self._expires_at - now)
         self._next = self._clock.callLater(pause, self._renew)
-        if self._asked_at is not None and self._call is not None:
+        if self._sent_at is not None and self._call is not None:
             silent, self._call = self._call, None
             silent.ended.cancel()
         call = self._call
         if call is None:
             self._call = call = self._channel.open(KEEP_ALIVE, self._renewed)
-            call.ended.addBoth(self._hung_up, call)
-        self._asked_at = now
+            call.ended.addBoth(self._stream_closed, call)
+        self._sent_at = now
         call.send(LeaseKeepAliveRequest(ID=self.id), lasts=True)
 
     def _renewed(self, response: LeaseKeepAliveResponse) -> None:
-        asked, self._asked_at = self._asked_at, None
-        if asked is None:
-            return  # it answers nothing
+        sent_at, self._sent_at = self._sent_at, None
+        if sent_at is None:
+            return  # unsolicited response
         if response.TTL <= 0:
             self.stop()
         elif not self.is_over:
-            self._until = asked + response.TTL
+            self._expires_at = sent_at + response.TTL
             if self._next is not None:
-                self._next.reset(max(0.0, asked + self.ttl_seconds / 3 - self._clock.seconds()))
+                self._next.reset(max(0.0, sent_at + self.ttl_seconds / 3 - self._clock.seconds()))
 
-    def _hung_up(self, _: object, call: IOpenCall) -> None:
-        """The next renewal opens another call, unless there can be none."""
+    def _stream_closed(self, _: object, call: IOpenCall) -> None:
+        """Drop the closed keepalive stream so that the next renewal opens a new one."""
         if self._call is call:
             self._call = None
 
     def stop(self) -> None:
-        """Renew it no more; the members end it when its time is up."""
+        """Stop renewing the lease without revoking it.  It expires when its TTL elapses."""
         if self.is_over:
             return
         self.is_over = True
@@ -111,21 +111,18 @@ class Lease:
         call, self._call = self._call, None
         if call is not None:
             call.ended.cancel()
-        for doing in list(self._needing):
+        for doing in list(self._dependents):
             doing.cancel()
         self.ended.callback(None)
 
     async def during(self, doing: Deferred[T]) -> T:
         """
-        Wait for something that makes sense only while the lease lasts.
-
-        Returns:
-            What came of it.
+        Wait for a Deferred and return its result, cancelling it if the lease is lost first.
 
         Raises:
-            SessionExpiredError: The lease has ended first; it was cancelled.
+            SessionExpiredError: The lease expired, or was revoked or stopped, before ``doing`` fired.
         """
-        self._needing.add(doing)
+        self._dependents.add(doing)
         try:
             return await doing
         except CancelledError:
@@ -133,14 +130,14 @@ class Lease:
                 raise SessionExpiredError from None
             raise
         finally:
-            self._needing.discard(doing)
+            self._dependents.discard(doing)
 
     def revoke(self) -> Deferred[None]:
         """
-        End the lease, and delete its keys.
+        Revoke the lease, which deletes all keys attached to it.
 
         Raises:
-            EtcdError: It cannot be revoked now; it is not renewed any more, and ends by itself.
+            EtcdError: The request failed.  The lease is no longer renewed and will expire.
         """
         if self.is_revoking:
             return self._revoked.wait()
@@ -149,18 +146,18 @@ class Lease:
         self.is_revoking = True
         revoking = self._channel.call(REVOKE, LeaseRevokeRequest(ID=self.id))
         self.stop()
-        revoking.addCallbacks(lambda _: None, _if_gone)
-        return revoking.addBoth(self._told)
+        revoking.addCallbacks(lambda _: None, _ignore_not_found)
+        return revoking.addBoth(self._revoke_finished)
 
-    def _told(self, result: Any) -> Any:
-        """The members have revoked it, or will not; the first one who asked for it hears why."""
+    def _revoke_finished(self, result: Any) -> Any:
+        """Notify waiters that the revoke request finished.  Only the first caller sees any failure."""
         self.is_revoking = False
         self._revoked.tell(None)
         return result
 
     def give_up(self) -> None:
-        """Revoke the lease if that is possible now; else it ends by itself."""
-        self.revoke().addErrback(_refused)
+        """Revoke the lease in the background.  If that fails, the lease is left to expire."""
+        self.revoke().addErrback(_ignore_etcd_error)
 
     async def __aenter__(self) -> Lease:
         return self
@@ -169,7 +166,7 @@ class Lease:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if kind is GeneratorExit:
-            self.give_up()  # the program has ended, and Python forbids to wait
+            self.give_up()  # the coroutine is being closed and may not await
             return
         try:
             await self.revoke()

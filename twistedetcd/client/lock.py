@@ -1,4 +1,4 @@
-"""Locks; programs that use etcd's own clients wait in the same queue."""
+"""Distributed locks that interoperate with the locks of etcd's own clients."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ if TYPE_CHECKING:
 
 class Lock:
     """
-    A lock that one holder in the cluster has at a time: ``async with client.lock(b"name") as lock``.
+    A distributed mutex: ``async with client.lock(b"name") as lock``.
 
-    It is lost when its lease is: `Lease.ended` of `lease` tells.  What the holder writes can be tied to the
-    lock by the condition ``Key(lock.key).create_revision != 0``.
+    The lock is lost if its lease expires, which fires ``lock.lease.ended``.  To write only while the lock is
+    held, use a transaction with the condition ``Key(lock.key).create_revision != 0``.
 
-    Tasks that share one object wait for each other, as with `twisted.internet.defer.DeferredLock`.
+    Tasks that share one instance exclude each other, as with `twisted.internet.defer.DeferredLock`.
 
     Args:
-        client: Makes the calls.
+        client: The client used for RPCs.
         name: The lock's name.
-        ttl_seconds: After how long others may have the lock if its holder is gone.
+        ttl_seconds: The lease TTL, after which the lock is released if its holder dies.
 
     Attributes:
-        key: The holder's key; empty while it is not held here.
-        lease: Its lease.
+        key: The holder's key; empty while this instance does not hold the lock.
+        lease: The lease attached to that key.
     """
 
     def __init__(self, client: EtcdClient, name: bytes, ttl_seconds: int = TTL_SECONDS) -> None:
@@ -40,39 +40,39 @@ class Lock:
         self._ttl_seconds = ttl_seconds
         self.key = b""
         self.lease: Lease | None = None
-        self._here = DeferredLock()  # held from the first call to the members until the lock is let go
+        self._local_lock = DeferredLock()  # held from the first RPC until the lock is released
 
     def acquire(self) -> Deferred[Lock]:
         """
-        Wait for the lock.  Cancel it to give up.
+        Wait until the lock is acquired.  Cancel the Deferred to stop waiting.
 
         Raises:
-            SessionExpiredError: The lease was lost meanwhile.
-            EtcdError: The members refused.
+            SessionExpiredError: The lease expired while waiting.
+            EtcdError: A request failed.
         """
         return Deferred.fromCoroutine(self._acquire())
 
     async def _acquire(self) -> Lock:
         self._forget_lost()
-        await self._here.acquire()
+        await self._local_lock.acquire()
         try:
             self.lease = lease = await self._client.lease(self._ttl_seconds)
             place = await lease.during(Deferred.fromCoroutine(turn(self._client, self._name, b"", lease)))
         except BaseException:
-            self._give_up()
+            self._abandon()
             raise
         self.key = place.key
         return self
 
     def try_acquire(self) -> Deferred[bool]:
-        """Take the lock if nobody has it, or waits for it; returns whether it was taken."""
+        """Acquire the lock only if it has no holder and no waiters, and return whether that succeeded."""
         return Deferred.fromCoroutine(self._try())
 
     async def _try(self) -> bool:
         self._forget_lost()
-        if self._here.locked:
+        if self._local_lock.locked:
             return False
-        await self._here.acquire()
+        await self._local_lock.acquire()
         try:
             self.lease = lease = await self._client.lease(self._ttl_seconds)
             key = key_of(self._name, lease)
@@ -80,31 +80,31 @@ class Lock:
                 [Key(*prefix(self._name + b"/")).version == 0], [put(key, b"", lease.id)]
             )
         except BaseException:
-            self._give_up()
+            self._abandon()
             raise
         if taken.succeeded:
             self.key = key
         else:
-            self._give_up()
+            self._abandon()
         return taken.succeeded
 
     def _forget_lost(self) -> None:
-        """Forget a lock whose lease was lost, if its holder has not."""
+        """Reset the local state if the lease expired and the holder never released the lock."""
         if self.key and self.lease is not None and self.lease.is_over:
             self._released()
 
-    def _give_up(self) -> None:
+    def _abandon(self) -> None:
         lease, self.lease = self.lease, None
         if lease is not None:
             lease.give_up()
-        self._here.release()
+        self._local_lock.release()
 
     def release(self) -> Deferred[None]:
         """
-        Let others have the lock; nothing happens if it is not held.
+        Release the lock.  Does nothing if the lock is not held.
 
         Raises:
-            EtcdError: The members did not hear of it; others have the lock once its lease has ended.
+            EtcdError: The request failed.  The lock is released when its lease expires.
         """
         lease = self._released()
         return succeed(None) if lease is None else lease.revoke()
@@ -113,7 +113,7 @@ class Lock:
         if not self.key:
             return None
         lease, self.lease, self.key = self.lease, None, b""
-        self._here.release()
+        self._local_lock.release()
         return lease
 
     async def __aenter__(self) -> Lock:

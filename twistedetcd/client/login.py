@@ -1,4 +1,4 @@
-"""The token of a user with a password."""
+"""Password authentication and token caching for the network channel."""
 
 from __future__ import annotations
 
@@ -20,44 +20,44 @@ _UNANSWERED = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
 
 class Login:
     """
-    Logs a user in, once for all calls that wait for it.
+    Obtains and caches a user's auth token.  Concurrent RPCs share a single Authenticate request.
 
     Args:
         user: The user's name.
-        password: Empty for a user who is known by a certificate, or for nobody; then there is no logging in.
-        clock: For timeouts.
+        password: The user's password.  Empty for certificate or anonymous access, which needs no login.
+        clock: Schedules timeouts.
 
     Attributes:
-        token: What goes with calls; empty while users do not log in, ``None`` before the first login.
+        token: The token to send with RPCs; empty if none is needed, ``None`` if a login is required first.
     """
 
     def __init__(self, user: str, password: str, clock: IReactorTime) -> None:
-        self.has_password = bool(user and password)  # as etcd's clients have it
+        self.has_password = bool(user and password)  # etcd's clients also require both
         self.token: str | None = None if self.has_password else ""
         self._request = AuthenticateRequest(name=user, password=password)
         self._clock = clock
         self._waiting: Waiting[None] = Waiting()
-        self._is_asking = False
+        self._in_flight = False
 
     def forget(self, token: str | None) -> None:
-        """Forget a token that is of no use, unless there is another one already."""
+        """Discard a stale auth token, unless it has already been replaced."""
         if self.has_password and token == self.token:
             self.token = None
 
     def log_in(self, connection: Connection, seconds: float) -> Deferred[None]:
         """
-        Get a token, unless that is being done.
+        Request an auth token, or wait for the request that is already in flight.
 
         Raises:
-            EtcdError: The user was refused, or there was no answer in time.
+            EtcdError: Authentication failed or timed out.
         """
         waiting = self._waiting.wait()
-        if not self._is_asking:
-            self._is_asking = True
+        if not self._in_flight:
+            self._in_flight = True
             asking = connection.call(AUTHENTICATE, self._request, seconds)
             asking.addCallbacks(self._logged_in, self._refused)
-            asking.addBoth(self._told)
-        return waiting.addTimeout(seconds, self._clock, _too_late)  # somebody else may have more time
+            asking.addBoth(self._notify)
+        return waiting.addTimeout(seconds, self._clock, _timed_out)  # each waiter has its own deadline
 
     def _logged_in(self, answer: AuthenticateResponse) -> None:
         self.token = answer.token
@@ -68,14 +68,14 @@ class Login:
             return
         error = failure.value
         if isinstance(error, EtcdError) and error.code in _UNANSWERED:
-            # Nobody has seen the calls that wait for the token.
-            raise UnsentError(f"the login of {self._request.name} failed: {error}") from error
+            # The RPCs waiting for the token were never sent, so they are safe to retry.
+            raise UnsentError(f"cannot log in as {self._request.name}: {error}") from error
         failure.raiseException()
 
-    def _told(self, result: Any) -> None:
-        self._is_asking = False
+    def _notify(self, result: Any) -> None:
+        self._in_flight = False
         self._waiting.tell(result)
 
 
-def _too_late(result: object, seconds: float) -> Failure:
-    return Failure(UnsentError(f"no answer to the login within {seconds:g} s"))
+def _timed_out(result: object, seconds: float) -> Failure:
+    return Failure(UnsentError(f"authentication request timed out after {seconds:g} s"))

@@ -1,4 +1,4 @@
-"""A range as it is, and as it changes."""
+"""A local copy of a key range, kept up to date by a range read followed by a watch."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ if TYPE_CHECKING:
 
 class Mirror:
     """
-    Follows a range: ``async for event in client.mirror(*prefix(b"config/"))``.
+    The contents and changes of a key range: ``async for event in client.mirror(*prefix(b"config/"))``.
 
-    First each key that is there, as if it were put now, and then each change.  If changes were missed, since
-    the store was compacted while no member could be reached, the range is read again, and what is different
-    is told: so an application that applies each event to a copy has the same keys in the end.
+    Iteration yields a PUT event for each existing key, then every later change.  If events are lost to a
+    compaction while the client is disconnected, the range is read again and the differences are yielded.
+    An application that applies every event to a copy therefore converges on the cluster's state.
 
     Args:
-        client: Makes the calls.
-        key: As for `EtcdClient.range`.
-        end: Likewise.
+        client: The client used for RPCs.
+        key: The start of the range, inclusive.
+        end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
 
     Attributes:
-        records: The copy: every key with its record, up to the last event that was handed over.
-        synced: Fires when all that was there at first has been handed over.
+        records: The local copy, mapping each key to its ``KeyValue`` as of the last event yielded.
+        synced: Fires once all initially existing keys have been yielded.
     """
 
     def __init__(self, client: EtcdClient, key: bytes, end: bytes | None) -> None:
@@ -51,21 +51,21 @@ class Mirror:
                 await self._read()
                 continue
             if self._differing:
-                return self._kept(self._differing.popleft())
+                return self._apply(self._differing.popleft())
             if not self.synced.called:
                 self.synced.callback(None)
-            assert self._watch is not None, "it was read"
+            assert self._watch is not None, "reading the range starts the watch"
             try:
                 event = await self._watch.next()
             except CompactedError:
                 self._watch = None
                 continue
             if event is not None:
-                return self._kept(event)
+                return self._apply(event)
         raise StopAsyncIteration
 
     async def _read(self) -> None:
-        """Read the range, and find what is different from the copy; nothing if no member can tell now."""
+        """Read the range, queue its differences from the local copy, and watch it; or wait for a retry."""
         client = self._client
         try:
             found = await client.range(*self._range)
@@ -76,19 +76,19 @@ class Mirror:
             return
         if self._is_over:
             return
-        there = {record.key: record for record in found.kvs}
+        current = {record.key: record for record in found.kvs}
         for key, record in self.records.items():
-            if key not in there:
+            if key not in current:
                 gone = KeyValue(key=key, mod_revision=found.header.revision)
                 self._differing.append(Event(type=Event.DELETE, kv=gone, prev_kv=record))
-        for key, record in there.items():
+        for key, record in current.items():
             known = self.records.get(key)
             if known is None or known.mod_revision != record.mod_revision:
                 self._differing.append(Event(type=Event.PUT, kv=record))
         self._watch = self._client.watch(*self._range, revision=found.header.revision + 1)
 
-    def _kept(self, event: Event) -> Event:
-        """Keep the copy up to date."""
+    def _apply(self, event: Event) -> Event:
+        """Apply an event to the local copy and return the event."""
         if event.type == Event.PUT:
             self.records[event.kv.key] = event.kv
         else:
@@ -96,7 +96,7 @@ class Mirror:
         return event
 
     def cancel(self) -> None:
-        """End it."""
+        """Cancel the underlying watch and end the iteration."""
         self._is_over = True
         if self._watch is not None:
             self._watch.cancel()

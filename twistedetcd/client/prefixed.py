@@ -1,4 +1,4 @@
-"""A part of the keys as if it was all of them: a library that is given it stays below its prefix."""
+"""Key namespaces: a channel wrapper that confines a client to the keys under a prefix."""
 
 from __future__ import annotations
 
@@ -36,16 +36,16 @@ _WITH_KEYS = (Compare, DeleteRangeRequest, PutRequest, RangeRequest, WatchCreate
 @implementer(IChannel)
 class PrefixedChannel:
     """
-    Puts a prefix before the keys of requests, and takes it away from those of responses.
+    A channel that adds a prefix to the keys in requests and strips it from the keys in responses.
 
-    That concerns keys, transactions, watches, and the keys of leases; other calls go through as they are.
+    This applies to KV requests, transactions, watches and the keys of leases.  Other RPCs pass unchanged.
 
     Args:
-        channel: Leads to the members.  It stays open when this one is closed.
+        channel: The wrapped channel, which stays open when this one is closed.
         start: The prefix.
 
     Attributes:
-        closed: See `IChannel`.
+        closed: Whether this channel or the wrapped one is closed.
     """
 
     def __init__(self, channel: IChannel, start: bytes) -> None:
@@ -59,31 +59,31 @@ class PrefixedChannel:
         return self._closed or bool(self._channel.closed)
 
     def call(self, path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
-        """See `IChannel.call`."""
+        """Make a unary RPC within the prefix.  See `IChannel.call`."""
         try:
             inside = self.inside(request)
         except EmptyKeyError as error:
             return fail(error)
         if self._closed:
             return fail(ClientClosedError())
-        return self._channel.call(path, inside, seconds).addCallback(self._outside)
+        return self._channel.call(path, inside, seconds).addCallback(self._strip_prefix)
 
     def open(self, path: str, received: Callable[[Any], None]) -> IOpenCall:
-        """See `IChannel.open`."""
-        call = self._channel.open(path, lambda response: received(self._outside(response)))
+        """Start a streaming RPC within the prefix.  See `IChannel.open`."""
+        call = self._channel.open(path, lambda response: received(self._strip_prefix(response)))
         return _OpenCall(self, call)
 
     def close(self) -> Deferred[None]:
-        """Make no more calls; see `IChannel.close`."""
+        """Mark this channel as closed, leaving the wrapped channel open."""
         self._closed = True
         return succeed(None)
 
     def inside(self, request: Any) -> Any:
         """
-        Return a request with the prefix.
+        Return a copy of a request with the prefix added to its keys.
 
         Raises:
-            EmptyKeyError: With an empty key it would concern the prefix itself.
+            EmptyKeyError: A key is empty, and would address the prefix itself.
         """
         changed = type(request)()
         changed.CopyFrom(request)
@@ -91,7 +91,7 @@ class PrefixedChannel:
         return changed
 
     def _add(self, message: Any) -> None:
-        """Put the prefix into a request, or a part of one."""
+        """Add the prefix to the keys of a request in place, recursing into transactions."""
         if isinstance(message, TxnRequest):
             for part in (*message.compare, *message.success, *message.failure):
                 self._add(part)
@@ -108,8 +108,8 @@ class PrefixedChannel:
                 is_open = message.range_end == EVERYTHING
                 message.range_end = self._end if is_open else self._start + message.range_end
 
-    def _outside(self, response: Any) -> Any:
-        """Take the prefix from a response."""
+    def _strip_prefix(self, response: Any) -> Any:
+        """Strip the prefix from the keys in a response."""
         length = len(self._start)
         for record in _records(response):
             record.key = record.key[length:]
@@ -121,7 +121,7 @@ class PrefixedChannel:
 
 
 def _records(response: Any) -> Iterable[KeyValue]:
-    """All records in a response."""
+    """Yield every ``KeyValue`` in a response, including those of nested transactions."""
     if isinstance(response, RangeResponse):
         yield from response.kvs
     elif isinstance(response, RangeStreamResponse):
@@ -143,7 +143,7 @@ def _records(response: Any) -> Iterable[KeyValue]:
 
 @implementer(IOpenCall)
 class _OpenCall:
-    """A call that lasts; its requests get the prefix."""
+    """A streaming RPC that adds the key prefix to its requests."""
 
     def __init__(self, channel: PrefixedChannel, call: IOpenCall) -> None:
         self._channel = channel
@@ -152,5 +152,5 @@ class _OpenCall:
         self.pause, self.resume = call.pause, call.resume
 
     def send(self, request: Any, lasts: bool = False) -> None:
-        """See `IOpenCall.send`."""
+        """Add the prefix to a request's keys and send it.  See `IOpenCall.send`."""
         self._call.send(self._channel.inside(request), lasts)

@@ -1,8 +1,8 @@
 """
-The queue behind locks and elections, as etcd's own clients have it.
+The wait queue underlying locks and elections, compatible with etcd's own clients.
 
-Each candidate has a key, below the name, that lasts as long as its lease.  The one that was created first has
-what all wait for.
+Each candidate creates a key under the name, attached to its lease.  The candidate whose key has the lowest
+create revision holds the lock or is the leader.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ if TYPE_CHECKING:
 TTL_SECONDS = 60
 T = TypeVar("T")
 _UNKNOWN = {Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED}
-"""Whether something was done; here each step may be taken twice."""
+"""Status codes that leave an RPC's outcome unknown.  Every step here is idempotent, so it is retried."""
 
 
 class Place(NamedTuple):
     """
-    A candidate's place in the queue.
+    A candidate's position in the queue of a lock or election.
 
     Attributes:
-        key: Its key.
-        revision: When that was created.
+        key: The candidate's key.
+        revision: The key's create revision.
     """
 
     key: bytes
@@ -41,20 +41,20 @@ class Place(NamedTuple):
 
 
 def key_of(name: bytes, lease: Lease) -> bytes:
-    """The key of a candidate."""
+    """Return a candidate's key: the name, a slash, and the lease ID in hexadecimal."""
     return name + b"/%x" % lease.id
 
 
 async def turn(client: EtcdClient, name: bytes, value: bytes, lease: Lease) -> Place:
     """
-    Join the queue, and wait until it is this candidate's turn.
+    Join the queue of a lock or election, and wait until all earlier candidates have left.
 
     Raises:
-        SessionExpiredError: The key was deleted.
-        EtcdError: The members refused.
+        SessionExpiredError: This candidate's key was deleted.
+        EtcdError: A request was rejected.
     """
     key = key_of(name, lease)
-    joined = await _insist(
+    joined = await _retry(
         client,
         lambda: client.txn([Key(key).create_revision == 0], [put(key, value, lease.id)], [get(key)]),
     )
@@ -72,7 +72,7 @@ async def turn(client: EtcdClient, name: bytes, value: bytes, lease: Lease) -> P
         keys_only=True,
     )
     while True:
-        found = await _insist(
+        found = await _retry(
             client,
             lambda: client.txn(
                 [Key(key).create_revision == revision], [RequestOp(request_range=last_before)]
@@ -83,11 +83,11 @@ async def turn(client: EtcdClient, name: bytes, value: bytes, lease: Lease) -> P
         others = found.responses[0].response_range.kvs
         if not others:
             return Place(key, revision)
-        await _gone(client, others[0].key, found.header.revision)
+        await _wait_for_delete(client, others[0].key, found.header.revision)
 
 
-async def _insist(client: EtcdClient, ask: Callable[[], Deferred[T]]) -> T:
-    """The answer, however often it takes."""
+async def _retry(client: EtcdClient, ask: Callable[[], Deferred[T]]) -> T:
+    """Return the result of an idempotent RPC, retrying while the cluster is unavailable or times out."""
     while True:
         try:
             return await ask()
@@ -97,8 +97,8 @@ async def _insist(client: EtcdClient, ask: Callable[[], Deferred[T]]) -> T:
         await client.pause()
 
 
-async def _gone(client: EtcdClient, key: bytes, revision: int) -> None:
-    """Wait until a key that was there at a revision is deleted, or perhaps was."""
+async def _wait_for_delete(client: EtcdClient, key: bytes, revision: int) -> None:
+    """Wait until a key is deleted after ``revision``, or a compaction may have hidden its deletion."""
     watch = client.watch(key, revision=revision + 1)
     try:
         async for event in watch:

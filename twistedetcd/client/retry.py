@@ -1,13 +1,12 @@
 """
-Whether a call that failed is made again: the rule, and nothing else.
+The client's retry policy: which failed RPCs may be sent again.
 
-A write is made again only if it was certainly not carried out: its outcome would be unknown otherwise, and
-it could be carried out twice.  A read may always be made again.  What a member's refusal proves is in
-`REFUSALS`; the source is where upstream's server/etcdserver returns each text.  It differs from upstream's
-client in three ways: that one repeats revocations of leases like reads, no write that a member without a
-leader refused, and nothing that was refused with too many requests.
+A read is always safe to retry.  A write is retried only if it was certainly not applied, since it could
+otherwise be applied twice.  `REFUSALS` lists the errors that prove this, based on where etcd's
+server/etcdserver returns them.  An error that can follow partial execution must never be listed.
 
-With care: a refusal that comes after a part of the work was done must not be in the table.
+etcd's Go client differs in three ways: it retries lease revocations like reads, it does not retry a write
+rejected with "no leader", and it does not retry after "too many requests".
 """
 
 from __future__ import annotations
@@ -28,24 +27,24 @@ from twistedetcd.errors import (
 
 
 class UnsentError(EtcdError):
-    """No member has looked at the request, so it was certainly not carried out."""
+    """No member processed the request, so it was certainly not applied and is safe to retry."""
 
     code = Code.UNAVAILABLE
 
 
 class UnansweredError(EtcdError):
-    """There was no answer to a request that was sent: nobody knows whether it was carried out."""
+    """The request was sent but no response arrived, so it may or may not have been applied."""
 
     code = Code.UNAVAILABLE
 
 
 class Next(Enum):
-    """What to do about a call that failed."""
+    """The action to take after an RPC fails."""
 
-    FAIL = "tell the caller"
-    REPEAT = "make it again, after a pause if all endpoints had their turn"
-    ELSEWHERE = "make it again, at another endpoint"
-    LOG_IN = "log in, and make it again"
+    FAIL = "report the error to the caller"
+    REPEAT = "retry, backing off once all endpoints have been tried"
+    ELSEWHERE = "retry on a different endpoint"
+    LOG_IN = "authenticate and retry"
 
 
 REFUSALS: dict[type[EtcdError], Next] = {
@@ -56,7 +55,7 @@ REFUSALS: dict[type[EtcdError], Next] = {
     AuthOldRevisionError: Next.LOG_IN,
     UserEmptyError: Next.LOG_IN,
 }
-"""Refusals of a member that has done nothing yet, by their words: the code of some is UNKNOWN."""
+"""Errors that a member returns before executing anything.  Keyed by class, as some have the code UNKNOWN."""
 
 READS = frozenset(
     {
@@ -67,7 +66,7 @@ READS = frozenset(
         "/etcdserverpb.Maintenance/Status",
         "/etcdserverpb.Maintenance/Hash",
         "/etcdserverpb.Maintenance/HashKV",
-        "/etcdserverpb.Auth/Authenticate",  # a token that nobody has heard of does no harm
+        "/etcdserverpb.Auth/Authenticate",  # an unused token is harmless
         "/etcdserverpb.Auth/AuthStatus",
         "/etcdserverpb.Auth/UserGet",
         "/etcdserverpb.Auth/UserList",
@@ -77,18 +76,18 @@ READS = frozenset(
         "/grpc.health.v1.Health/Check",
     }
 )
-"""Methods that change nothing."""
+"""Read-only RPC methods, which are always safe to retry."""
 
 _IN_STEPS = ("/v3lockpb.", "/v3electionpb.", "/etcdserverpb.Cluster/MemberPromote")
-"""Methods that may have done a part of their work when a later part is refused."""
+"""Multi-step RPC methods, which may have been partly executed when they return an error."""
 
 
 def is_read(path: str, request: Any) -> bool:
-    """Whether a call changes nothing that matters, whatever becomes of it."""
+    """Return whether an RPC has no significant side effects, and so is always safe to retry."""
     if path == "/etcdserverpb.KV/Txn":
         return _only_reads(request)
     if path == "/etcdserverpb.Lease/LeaseGrant":
-        return not request.ID  # a lease that nobody has heard of ends by itself
+        return not request.ID  # an unused lease simply expires
     return path in READS
 
 
@@ -102,13 +101,13 @@ def _only_reads(txn: Any) -> bool:
 
 def after(error: EtcdError, path: str, reads: bool, has_password: bool) -> Next:
     """
-    Decide what follows a failure.
+    Decide whether and how to retry a failed RPC.
 
     Args:
-        error: What the call failed with.
-        path: Its method's.
-        reads: Whether it changes nothing; see `is_read`.
-        has_password: Whether the caller can log in; if not, a certificate may say who it is.
+        error: The error that the RPC failed with.
+        path: The gRPC method path.
+        reads: Whether the RPC is free of side effects; see `is_read`.
+        has_password: Whether the client can log in.  If not, it may be using a client certificate.
     """
     if isinstance(error, UnsentError):
         return Next.REPEAT
@@ -118,6 +117,6 @@ def after(error: EtcdError, path: str, reads: bool, has_password: bool) -> Next:
     if not reads and path.startswith(_IN_STEPS):
         return Next.FAIL
     if found is Next.LOG_IN and not has_password:
-        # Users changed while the member looked at the certificate: it will find the new ones.
+        # With certificate authentication, a plain retry picks up the new auth revision.
         return Next.REPEAT if isinstance(error, AuthOldRevisionError) else Next.FAIL
     return found

@@ -1,4 +1,4 @@
-"""Functions whose reads and writes are one transaction: software transactional memory."""
+"""Software transactional memory: run a function's reads and writes as one optimistic transaction."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ T = TypeVar("T")
 
 class Transaction:
     """
-    What a function given to `EtcdClient.atomically` reads and writes by.
+    The handle through which a function passed to `EtcdClient.atomically` reads and writes keys.
 
-    All reads see the revision of the first one, and the function's own writes.
+    All reads see the store at the revision of the first read, plus the transaction's own writes.
 
     Args:
-        client: Makes the calls.
+        client: The client used for RPCs.
     """
 
     def __init__(self, client: EtcdClient) -> None:
@@ -33,7 +33,7 @@ class Transaction:
 
     @classmethod
     async def run(cls, client: EtcdClient, function: Callable[[Transaction], Awaitable[T] | T]) -> T:
-        """Call a function, again and again until nothing that it has read was changed meanwhile."""
+        """Run ``function`` and commit its writes, retrying if any key that it read has since changed."""
         while True:
             transaction = cls(client)
             result = function(transaction)
@@ -43,7 +43,7 @@ class Transaction:
                 return result
 
     async def get(self, key: bytes) -> bytes | None:
-        """The value of a key; ``None`` if there is no such key."""
+        """Return the value of a key, or ``None`` if the key does not exist."""
         if key in self._written:
             return self._written[key]
         if key not in self._read:
@@ -54,11 +54,11 @@ class Transaction:
         return None if record is None else record.value
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Put a key, when the function has returned."""
+        """Set a key's value when the transaction commits."""
         self._written[key] = value
 
     def delete(self, key: bytes) -> None:
-        """Delete a key, likewise."""
+        """Delete a key when the transaction commits."""
         self._written[key] = None
 
     async def _commit(self) -> bool:
@@ -70,5 +70,5 @@ class Transaction:
             delete(key) if value is None else put(key, value) for key, value in self._written.items()
         ]
         if not changes and len(conditions) < 2:
-            return True  # one read is consistent with itself
+            return True  # a single read needs no validation
         return (await self._client.txn(conditions, changes)).succeeded

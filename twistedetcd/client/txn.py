@@ -1,5 +1,5 @@
 """
-Transactions that read like what they do::
+Builders for the conditions and operations of a transaction::
 
     await client.txn(
         [Key(b"jobs/1").version == 0],  # if there is no such key
@@ -16,15 +16,15 @@ from typing import Any
 from twistedetcd.pb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp
 
 EVERYTHING = b"\0"
-"""As the end of a range: there is none."""
+"""The range end that means "no upper bound" in etcd's API."""
 
 
 def prefix(start: bytes) -> tuple[bytes, bytes]:
     """
-    The range of all keys that begin so, to be given as ``*prefix(b"jobs/")``.
+    Return the range of all keys with a prefix, for use as in ``client.range(*prefix(b"jobs/"))``.
 
     Returns:
-        The first key, and the first one after them; empty if there can be none.
+        The inclusive start and exclusive end of the range.  The end is empty if there is no upper bound.
     """
     kept = as_bytes(start, "a prefix").rstrip(b"\xff")
     return start or EVERYTHING, kept[:-1] + bytes([kept[-1] + 1]) if kept else b""
@@ -32,40 +32,40 @@ def prefix(start: bytes) -> tuple[bytes, bytes]:
 
 def as_bytes(value: bytes, what: str) -> bytes:
     """
-    Return what an application gave.
+    Return a bytes-like argument as bytes.  ``what`` names the argument in error messages.
 
     Raises:
-        TypeError: It is text, or something else that is not bytes.
+        TypeError: The value is a string or otherwise not bytes-like.
     """
     if type(value) is bytes:
         return value
     if isinstance(value, str):
-        raise TypeError(f"{what} is bytes, and {value!r} is text: say {value!r}.encode()")
+        raise TypeError(f"{what} must be bytes, not str: use {value!r}.encode()")
     if not isinstance(value, bytes | bytearray | memoryview):
-        raise TypeError(f"{what} is bytes, and not {value!r}")
+        raise TypeError(f"{what} must be bytes, not {value!r}")
     return bytes(value)
 
 
 def as_number(value: int, what: str) -> int:
     """
-    Return what an application gave.
+    Check that an argument is an integer and return it.  ``what`` names the argument in error messages.
 
     Raises:
-        TypeError: It is no integer, such as a `Lease`, whose number is its ``id``.
+        TypeError: The value is not an integer, for example a `Lease` passed instead of its ``id``.
     """
     if isinstance(value, int):
         return value
     number = getattr(value, "id", None)
     hint = f"its id, {number}" if isinstance(number, int) else "an integer"
-    raise TypeError(f"{what} is a number, and not {value!r}: give {hint}")
+    raise TypeError(f"{what} must be a number, not {value!r}: pass {hint}")
 
 
 def range_of(key: bytes, end: bytes | None) -> dict[str, Any]:
     """
-    The fields of a request for a range.
+    Return the ``key`` and ``range_end`` request fields for a key or a range.
 
     Raises:
-        TypeError: A key is text.
+        TypeError: ``key`` or ``end`` is not bytes.
     """
     as_bytes(key, "a key")
     if end is not None:
@@ -75,10 +75,10 @@ def range_of(key: bytes, end: bytes | None) -> dict[str, Any]:
 
 def check_parts(conditions: Any, then: Any, otherwise: Any) -> None:
     """
-    Check what an application makes a transaction of.
+    Check the types of a transaction's conditions and operations.
 
     Raises:
-        TypeError: A part is no list, or has something else in it than is made here.
+        TypeError: An argument is not a list, or contains an item of the wrong type.
     """
     for parts, kind, example in (
         (conditions, Compare, 'conditions, such as [Key(b"k").version == 0]'),
@@ -86,14 +86,14 @@ def check_parts(conditions: Any, then: Any, otherwise: Any) -> None:
         (otherwise, RequestOp, 'requests, such as [get(b"k")]'),
     ):
         if not isinstance(parts, Iterable):
-            raise TypeError(f"a transaction has a list of {example}, and not {parts!r}")
+            raise TypeError(f"a transaction expects a list of {example}, not {parts!r}")
         for part in parts:
             if not isinstance(part, kind):
-                raise TypeError(f"a transaction has {example}, and not {part!r}")
+                raise TypeError(f"a transaction expects {example}, not {part!r}")
 
 
 class _Field:
-    """One thing about a key, to be compared."""
+    """A field of a key, whose comparison operators build ``Compare`` messages."""
 
     def __init__(self, keys: dict[str, Any], target: int, name: str) -> None:
         self._keys = keys
@@ -101,10 +101,7 @@ class _Field:
         self._name = name
 
     def _compared(self, result: int, value: Any) -> Compare:
-        """
-        Raises:
-            TypeError: The value is not of the field's kind.
-        """
+        """Build a comparison with ``value``; raise `TypeError` if its type does not match the field."""
         what = f"a {self._name.replace('_', ' ')}"
         value = as_bytes(value, what) if self._target == Compare.VALUE else as_number(value, what)
         return Compare(
@@ -127,15 +124,15 @@ class _Field:
         return self._compared(Compare.GREATER, value)
 
     def __le__(self, value: int) -> Compare:
-        return self < self._whole(value) + 1
+        return self < self._integer(value) + 1
 
     def __ge__(self, value: int) -> Compare:
-        return self > self._whole(value) - 1
+        return self > self._integer(value) - 1
 
-    def _whole(self, value: int) -> int:
-        """Refuse bytes: members know no ``<=``, and there are none that come just before others."""
+    def _integer(self, value: int) -> int:
+        """Require an integer for ``<=`` and ``>=``, which etcd lacks and which are emulated by an offset."""
         if self._target == Compare.VALUE:
-            raise TypeError("a value can be compared by ==, !=, < and > only")
+            raise TypeError("a key's value can only be compared with ==, !=, < or >")
         return as_number(value, f"a {self._name.replace('_', ' ')}")
 
     __hash__ = None  # type: ignore[assignment]
@@ -143,18 +140,18 @@ class _Field:
 
 class Key:
     """
-    A key, or all of a range, in the condition of a transaction.
+    A key or range in a transaction condition, such as ``Key(b"k").version == 0``.
 
     Args:
-        key: The key.
-        end: As for `EtcdClient.range`; then the condition must hold for every key there is.
+        key: The key, or the inclusive start of the range.
+        end: The exclusive end of the range.  The condition must then hold for every key in the range.
 
     Attributes:
-        value: What it holds.
-        version: How many times it was put since it was created; 0 if it does not exist.
-        create_revision: When it was created; 0 if it does not exist.
-        mod_revision: When it was last put.
-        lease: The lease that it belongs to; 0 for none.
+        value: The key's value.
+        version: The number of puts since the key was created; 0 if it does not exist.
+        create_revision: The revision at which the key was created; 0 if it does not exist.
+        mod_revision: The revision at which the key was last modified.
+        lease: The ID of the key's lease; 0 for none.
     """
 
     def __init__(self, key: bytes, end: bytes | None = None) -> None:
@@ -167,16 +164,16 @@ class Key:
 
 
 def put(key: bytes, value: bytes, lease: int = 0) -> RequestOp:
-    """Put a key, as a part of a transaction."""
+    """Return a transaction operation that sets a key's value."""
     value, lease = as_bytes(value, "a value"), as_number(lease, "a lease")
     return RequestOp(request_put=PutRequest(**range_of(key, None), value=value, lease=lease))
 
 
 def get(key: bytes, end: bytes | None = None, limit: int = 0) -> RequestOp:
-    """Read a key, or a range."""
+    """Return a transaction operation that reads a key or a range."""
     return RequestOp(request_range=RangeRequest(**range_of(key, end), limit=limit))
 
 
 def delete(key: bytes, end: bytes | None = None) -> RequestOp:
-    """Delete a key, or a range."""
+    """Return a transaction operation that deletes a key or a range."""
     return RequestOp(request_delete_range=DeleteRangeRequest(**range_of(key, end)))

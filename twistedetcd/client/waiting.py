@@ -1,4 +1,4 @@
-"""Deferreds that wait for one event."""
+"""A broadcast notification that fires many Deferreds on one event."""
 
 from __future__ import annotations
 
@@ -11,24 +11,24 @@ T = TypeVar("T")
 
 
 class Waiting(Generic[T]):
-    """Whoever waits for an event; each may give up without the others."""
+    """A set of Deferreds waiting for the same event, each of which can be cancelled independently."""
 
     def __init__(self) -> None:
         self._all: list[Deferred[T]] = []
 
     def wait(self) -> Deferred[T]:
-        """Fires with what `tell` is given next."""
-        one: Deferred[T] = Deferred(self._give_up)
-        self._all.append(one)
-        return one
+        """Return a Deferred that fires with the next result passed to `tell`."""
+        waiter: Deferred[T] = Deferred(self._cancel)
+        self._all.append(waiter)
+        return waiter
 
-    def _give_up(self, one: Deferred[T]) -> None:
-        if one in self._all:
-            self._all.remove(one)
+    def _cancel(self, waiter: Deferred[T]) -> None:
+        if waiter in self._all:
+            self._all.remove(waiter)
 
     def tell(self, result: T | Failure) -> None:
-        """Tell everybody who waits now."""
-        told, self._all = self._all, []
-        for one in told:
-            if not one.called:  # else it gave up when another one was told
-                one.callback(result)  # or errback: a Failure is one either way
+        """Fire all currently waiting Deferreds with ``result``."""
+        waiters, self._all = self._all, []
+        for waiter in waiters:
+            if not waiter.called:  # an earlier waiter's callback may have cancelled it
+                waiter.callback(result)  # a Failure runs the errbacks

@@ -1,8 +1,8 @@
 """
-Watches of an application.
+Client-side watches that resume automatically.
 
-A watch goes on over lost connections: it knows the revision up to which it has told everything.  An
-application that is slow costs bounded memory, since the watch ends meanwhile, and begins again from there.
+A watch tracks the last revision that it received and resumes from there after a lost connection.  If the
+application consumes events too slowly, the watch bounds memory by closing its stream and resuming later.
 """
 
 from __future__ import annotations
@@ -22,26 +22,26 @@ from twistedetcd.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchRespon
 
 PATH = "/etcdserverpb.Watch/Watch"
 EVENTS_MAX = 10_000
-"""How many events may wait for an application; the rest is read again when it has taken half of them."""
+"""Number of buffered events above which a watch is suspended.  It resumes once half are consumed."""
 RETRY_SECONDS = 0.2
 RETRY_SECONDS_MAX = 5.0
-_FOR_GOOD = {Code.INVALID_ARGUMENT, Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.UNIMPLEMENTED}
-"""Refusals that another attempt would not change."""
+_PERMANENT_CODES = {Code.INVALID_ARGUMENT, Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.UNIMPLEMENTED}
+"""Status codes that fail a watch permanently, because a retry would not help."""
 
 
 class Watch:
     """
-    The changes of some keys, from some revision on, each once and in order: ``async for event in watch``.
+    The events of a key range, delivered exactly once and in order: ``async for event in watch``.
 
     Args:
-        channel: Leads to the members.
-        clock: For pauses between attempts.
-        request: What is watched.
+        channel: The channel to the cluster.
+        clock: Schedules reconnection attempts.
+        request: The key range, start revision and options to watch with.
 
     Attributes:
-        revision: All changes up to here were handed over; -1 before it is known where the watch begins.
-        ended: Fires when nothing more will come from the members.
-        begun: Fires once a member has begun to watch, or the watch has ended before that.
+        revision: The revision up to which all events were delivered; -1 until the start revision is known.
+        ended: Fires when the watch will receive no more events from the cluster.
+        begun: Fires when a member has created the watch, or when the watch ends before that.
     """
 
     def __init__(self, channel: IChannel, clock: IReactorTime, request: WatchCreateRequest) -> None:
@@ -49,7 +49,7 @@ class Watch:
         self._clock = clock
         self._request = request
         self._events: deque[Event] = deque()
-        self._asking: Deferred[Event | None] | None = None
+        self._waiter: Deferred[Event | None] | None = None
         self.ended: Deferred[None] = Deferred()
         self._call: IOpenCall | None = None
         self._retry: IDelayedCall | None = None
@@ -57,19 +57,19 @@ class Watch:
         self._failure: Failure | None = None
         self._is_over = False
         self._known = request.start_revision - 1
-        """All changes up to here have come from the members."""
+        """The revision up to which all events have been received from the cluster."""
         self.revision = self._known
         self.begun: Deferred[None] = Deferred()
         self._begin()
 
-    # The members.
+    # The watch stream.
 
     def _begin(self) -> None:
         self._retry = None
         request = WatchCreateRequest()
         request.CopyFrom(self._request)
         request.start_revision = self._known + 1
-        # So that `_known` keeps up while nothing happens, and a compaction does not overtake it.
+        # Progress notifications advance `_known` on an idle range, so that compaction does not overtake it.
         request.progress_notify = True
         self._call = call = self._channel.open(PATH, self._received)
         call.ended.addCallbacks(lambda _: self._lost(call), lambda failure: self._lost(call, failure))
@@ -82,9 +82,9 @@ class Watch:
             if response.compact_revision:
                 self._fail(Failure(CompactedError()))
             else:
-                # etcd writes the error as Go's gRPC prints it: its code, and its words last.
-                words = response.cancel_reason.rpartition(" desc = ")[2]
-                self._fail(Failure(EtcdError.told(Code.PERMISSION_DENIED, words)))
+                # etcd formats the reason as grpc-go does: "rpc error: code = ... desc = MESSAGE".
+                message = response.cancel_reason.rpartition(" desc = ")[2]
+                self._fail(Failure(EtcdError.told(Code.PERMISSION_DENIED, message)))
             return
         self._failures = 0
         if response.created:
@@ -95,29 +95,29 @@ class Watch:
         elif response.events:
             first, last = response.events[0].kv.mod_revision, response.events[-1].kv.mod_revision
             if not self._known < first <= last:
-                text = f"the server sent the changes {first} to {last} after {self._known}"
+                text = f"watch events out of order: got revisions {first} to {last} after {self._known}"
                 self._fail(Failure(EtcdError.told(Code.INTERNAL, text)))
                 return
             self._known = last
             self._events += response.events
-            self._hand_over()
+            self._deliver()
             if len(self._events) > EVENTS_MAX:
-                self._hang_up()
+                self._close_stream()
         else:
-            self._known = max(self._known, response.header.revision)  # it says that there is no more so far
+            self._known = max(self._known, response.header.revision)  # a progress notification
 
-    def _hang_up(self) -> None:
+    def _close_stream(self) -> None:
         call, self._call = self._call, None
         if call is not None:
             call.ended.cancel()
 
     def _lost(self, call: IOpenCall, failure: Failure | None = None) -> None:
-        """The call has ended: begin again later, unless that is for good."""
+        """Handle the end of the watch stream: reopen it after a backoff unless the error is permanent."""
         if self._is_over or call is not self._call:
             return
         self._call = None
         error = None if failure is None else failure.value
-        if failure is not None and (not isinstance(error, EtcdError) or error.code in _FOR_GOOD):
+        if failure is not None and (not isinstance(error, EtcdError) or error.code in _PERMANENT_CODES):
             self._fail(failure)
         elif self._channel.closed:
             self._fail(Failure(ClientClosedError()))
@@ -126,7 +126,7 @@ class Watch:
             self._failures += 1
             self._retry = self._clock.callLater(pause, self._begin)
 
-    # The application.
+    # Delivery to the application.
 
     def __aiter__(self) -> Watch:
         return self
@@ -139,85 +139,85 @@ class Watch:
 
     def next(self) -> Deferred[Event | None]:
         """
-        The next change; ``None`` after `cancel`.  Ask for one at a time.
+        Wait for the next event, or return ``None`` after `cancel`.  Only one call may be pending at a time.
 
         Raises:
-            CompactedError: What happened next is not known any more: read the keys, and watch from there.
-            EtcdError: The members refused.
-            RuntimeError: Another task waits for the next change.
+            CompactedError: The next revision was compacted.  Read the keys again and watch from there.
+            EtcdError: The cluster rejected the watch.
+            RuntimeError: Another task is already waiting for the next event.
         """
-        if self._asking is not None:
-            raise RuntimeError("another task waits for the next change: each needs a watch of its own")
-        asking: Deferred[Event | None] = Deferred(self._ask_no_more)
-        self._asking = asking
-        self._hand_over()
-        return asking
+        if self._waiter is not None:
+            raise RuntimeError("another task is already waiting on this watch: use one watch per task")
+        waiter: Deferred[Event | None] = Deferred(self._cancel_waiter)
+        self._waiter = waiter
+        self._deliver()
+        return waiter
 
-    def _ask_no_more(self, _: object) -> None:
-        self._asking = None
+    def _cancel_waiter(self, _: object) -> None:
+        self._waiter = None
 
     def each(self, told: Callable[[Event], Any]) -> Deferred[None]:
         """
-        Call a function with each change; wait for what it returns before the next one.
+        Call ``told`` with each event.  If it returns a Deferred, wait for that before the next event.
 
         Returns:
-            Fires after `cancel`; fails as `next` does, or as the function does.
+            A Deferred that fires after `cancel`, or fails with the error from `next` or ``told``.
         """
 
-        async def tell() -> None:
+        async def consume() -> None:
             async for event in self:
                 result = told(event)
                 if isinstance(result, Deferred):
                     await result
 
-        return Deferred.fromCoroutine(tell())
+        return Deferred.fromCoroutine(consume())
 
-    def _hand_over(self) -> None:
-        asking = self._asking
-        if asking is None:
+    def _deliver(self) -> None:
+        waiter = self._waiter
+        if waiter is None:
             return
         if self._events:
-            self._asking = None
+            self._waiter = None
             event = self._events.popleft()
             if not self._events or self._events[0].kv.mod_revision != event.kv.mod_revision:
                 self.revision = event.kv.mod_revision
             if self._call is None and self._retry is None and not self._is_over and self._has_room:
                 self._begin()
-            asking.callback(event)
+            waiter.callback(event)
         elif self._is_over:
-            self._asking = None
+            self._waiter = None
             if self._failure is None:
-                asking.callback(None)
+                waiter.callback(None)
             else:
-                asking.errback(self._failure)
+                waiter.errback(self._failure)
 
     @property
     def _has_room(self) -> bool:
         return len(self._events) <= EVENTS_MAX // 2
 
     def cancel(self) -> None:
-        """End the watch.  What has come already is still handed over."""
+        """Cancel the watch.  Events that were already received are still delivered."""
         if not self._is_over:
             self._end()
-            # Not in this turn: Python may be closing the coroutine that waits for the next change.
-            self._clock.callLater(0, self._hand_over)
+            # Use a later reactor iteration: Python may be closing the coroutine that awaits the next event.
+            self._clock.callLater(0, self._deliver)
 
     def stop(self) -> None:
-        """Fail, since the client was closed."""
+        """End the watch with `ClientClosedError`.  Called when the client is closed."""
         if not self._is_over:
             self._fail(Failure(ClientClosedError()))
 
     def _fail(self, failure: Failure) -> None:
         self._failure = failure
         self._end()
-        self._hand_over()
+        self._deliver()
 
     def _end(self) -> None:
         self._is_over = True
         if self._retry is not None:
             self._retry.cancel()
             self._retry = None
-        self._hang_up()
+        self._close_stream()
         if not self.begun.called:
             self.begun.callback(None)
         self.ended.callback(None)
