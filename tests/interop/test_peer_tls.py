@@ -209,14 +209,17 @@ class PortTests(PeerCase):
         """TLS, members of other clusters, garbage, frames that are too long, and a trickle."""
         self.begin("m1", "m2", tls=False)
         for data, reason in (
-            (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(500), "it speaks TLS, which is not"),
+            (
+                b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(500),
+                "TLS handshake on a plaintext port",
+            ),
             (self.hello(0xBAD), "cluster ID mismatch: bad meets "),
-            (frame(Kind.HELLO, b"[" * 4000), "what it says of itself cannot be read"),
-            (b"\0\0\0\x02\xff\0", "a frame of kind 255, which is not known"),
-            (frame(Kind.MESSAGE, b"x"), "it begins with a frame of kind MESSAGE"),
+            (frame(Kind.HELLO, b"[" * 4000), "malformed peer handshake"),
+            (b"\0\0\0\x02\xff\0", "unknown frame kind 255"),
+            (frame(Kind.MESSAGE, b"x"), "expected a HELLO frame, got MESSAGE"),
             (
                 b"\0\x10\0\0" + bytes(100),
-                f"a frame of 1048576 bytes, where 1 to {HELLO_BYTES_MAX} are allowed",
+                f"invalid frame length 1048576: expected 1 to {HELLO_BYTES_MAX} bytes",
             ),
         ):
             for _ in range(2):
@@ -243,7 +246,7 @@ class PortTests(PeerCase):
                 if hung_up:
                     break
             self.assertTrue(hung_up)
-        self.wait_for_rejection(f"it did not say who it is within {GREETING_SECONDS:g} s")
+        self.wait_for_rejection(f"peer handshake timed out after {GREETING_SECONDS:g} s")
         self.assert_undisturbed()
 
     def test_another_cluster(self) -> None:

@@ -49,7 +49,7 @@ class ChoiceTests(SynchronousTestCase):
         for refused in (several, joining):
             error = self.assertRaises(ConfigError, open_transport, refused, None)
             self.assertEqual(
-                "this member is to be one of several, but --peer-transport=none leads to none of the others",
+                "--peer-transport=none supports only single-member clusters; use --peer-transport=tcp",
                 str(error),
             )
 

@@ -47,7 +47,7 @@ class FrameTests(SynchronousTestCase):
         for length in (0, HELLO_BYTES_MAX + 1, 0xFFFF_FFFF):
             data = length.to_bytes(4, "big") + bytes((Kind.MESSAGE,))
             error = self.assertRaises(FrameError, list, Frames().receive(data))
-            self.assertIn(f"a frame of {length} bytes", str(error))
+            self.assertIn(f"invalid frame length {length}:", str(error))
         self.assertEqual([], list(Frames().receive(HELLO_BYTES_MAX.to_bytes(4, "big") + b"\5")))
 
     def test_before_it(self) -> None:

@@ -156,11 +156,11 @@ class GreetingTests(PeerPortCase):
     def test_nonsense(self) -> None:
         """What is no greeting ends the connection, and is logged with the reason."""
         for data, why in (
-            (b"\x16\x03\x01\x02\x00", "it speaks TLS, which is not spoken here"),
-            ((HELLO_BYTES_MAX + 1).to_bytes(4, "big") + b"\0", "a frame of 4097 bytes"),
-            (frame(Kind.MESSAGE, encode_message(MESSAGE)), "it begins with a frame of kind MESSAGE"),
-            (frame(Kind.HELLO, b"{}"), "what it says of itself cannot be read"),
-            (b"\0\0\0\x01\xff", "a frame of kind 255"),
+            (b"\x16\x03\x01\x02\x00", "TLS handshake on a plaintext port"),
+            ((HELLO_BYTES_MAX + 1).to_bytes(4, "big") + b"\0", "invalid frame length 4097:"),
+            (frame(Kind.MESSAGE, encode_message(MESSAGE)), "expected a HELLO frame, got MESSAGE"),
+            (frame(Kind.HELLO, b"{}"), "malformed peer handshake"),
+            (b"\0\0\0\x01\xff", "unknown frame kind 255"),
         ):
             self.logged.clear()
             stranger = self.knock(data)
@@ -221,15 +221,18 @@ class TalkTests(PeerPortCase):
         """A frame that makes no sense ends its connection; the others go on."""
         good = self.member(lane=Lane.BULK)
         for data, why in (
-            (frame(Kind.MESSAGE, b"\xff\xff"), "a message that cannot be read"),
-            (frame(Kind.HELLO, b""), "a frame of kind HELLO, which has no place here"),
-            (frame(Kind.PIECE, b"x"), "a frame of kind PIECE, which has no place here"),
-            (frame(Kind.PONG, b"x"), "a sign of life of another length than ours"),
-            (frame(Kind.ASK, bytes(8)), "a frame of kind ASK with 8 bytes"),
-            (frame(Kind.ASK, bytes(QUESTION_BYTES_MAX + 1)), "a question of 65537 bytes"),
-            (frame(Kind.ASK, bytes(8) + b"\x01\xff"), "a question whose kind is no text"),
-            (frame(Kind.ANSWER, bytes(7)), "a frame of kind ANSWER with 7 bytes"),
-            ((FRAME_BYTES_MAX + 1).to_bytes(4, "big") + b"\5", f"a frame of {FRAME_BYTES_MAX + 1} bytes"),
+            (frame(Kind.MESSAGE, b"\xff\xff"), "cannot decode Raft message"),
+            (frame(Kind.HELLO, b""), "unexpected HELLO frame on a Raft connection"),
+            (frame(Kind.PIECE, b"x"), "unexpected PIECE frame on a Raft connection"),
+            (frame(Kind.PONG, b"x"), "PONG frame has an invalid length"),
+            (frame(Kind.ASK, bytes(8)), "ASK frame is too short (8 bytes)"),
+            (frame(Kind.ASK, bytes(QUESTION_BYTES_MAX + 1)), "peer RPC request is too large (65537 bytes"),
+            (frame(Kind.ASK, bytes(8) + b"\x01\xff"), "peer RPC method name is not valid UTF-8"),
+            (frame(Kind.ANSWER, bytes(7)), "ANSWER frame is too short (7 bytes)"),
+            (
+                (FRAME_BYTES_MAX + 1).to_bytes(4, "big") + b"\5",
+                f"invalid frame length {FRAME_BYTES_MAX + 1}:",
+            ),
         ):
             self.logged.clear()
             stranger = self.member()
@@ -385,11 +388,11 @@ class DialingTests(PeerPortCase):
     def test_somebody_else(self) -> None:
         """Whoever answers in a peer's place, and is not that, gets nothing."""
         for answer, why in (
-            (frame(Kind.WELCOME, Hello(CLUSTER, OTHER, OURS, Lane.URGENT, "").encode()), "it is 3333"),
+            (frame(Kind.WELCOME, Hello(CLUSTER, OTHER, OURS, Lane.URGENT, "").encode()), "got 3333"),
             (frame(Kind.WELCOME, Hello(0xC2, THEIRS, OURS, Lane.URGENT, "").encode()), "cluster ID mismatch"),
-            (frame(Kind.MESSAGE, encode_message(MESSAGE)), "it answers with a frame of kind MESSAGE"),
+            (frame(Kind.MESSAGE, encode_message(MESSAGE)), "expected a WELCOME frame, got MESSAGE"),
             (frame(Kind.REFUSED, b"cluster another cluster"), "another cluster"),
-            (b"HTTP/1.1 400 Bad Request\r\n\r\n", "a frame of 1213486160 bytes"),
+            (b"HTTP/1.1 400 Bad Request\r\n\r\n", "invalid frame length 1213486160:"),
         ):
             self.logged.clear()
             accepted = self.listener(THEIRS)

@@ -1,15 +1,14 @@
 """
-peers: the connections between the members of a cluster.
+The peer transport: connections between the members of a cluster.
 
-- ``frames``: the frames of the protocol, without I/O;
-- ``outbox``, ``connection``, ``dialing``: one connection, and one that is made again;
-- ``peer``: the state of one peer;
-- ``snapshots``, ``questions``: images of stores, and requests beside raft;
-- ``port``, ``transport``: connections that come in, and the transport that joins it all;
-- ``names``: host names, and connections to them;
-- ``tcp``, ``choice``: the transport on a reactor's sockets, and the choice of a transport by name.
+- ``frames``: the wire format, without I/O;
+- ``outbox``, ``connection``, ``dialing``: the send queue, a single connection, and reconnection;
+- ``peer``: per-peer state;
+- ``snapshots``, ``questions``: database snapshot transfer, and peer RPCs outside Raft;
+- ``port``, ``transport``: the listener, and the transport that owns all connections;
+- ``names``: hostname resolution;
+- ``tcp``, ``choice``: the TCP plugin, and plugin selection by name.
 
-Yours to change: limits (each has a name); how a refusal is worded.
-With care: the frames; members of several releases meet while a cluster is upgraded.
-Never: what a raft message means, or a decision about the membership.
+The wire format must stay compatible, because different releases communicate during a rolling upgrade.
+This package neither interprets Raft messages nor decides membership.
 """

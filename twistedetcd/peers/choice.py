@@ -1,4 +1,4 @@
-"""The choice of a peer transport by its name, and the transport of a member that stays alone."""
+"""Selection of the peer transport plugin, and the no-op transport for single-member clusters."""
 
 from __future__ import annotations
 
@@ -20,30 +20,30 @@ NOBODY = "none"
 
 @implementer(IPeerTransport)
 class NoPeers:
-    """The transport of a member that stays alone: it reaches no peer."""
+    """A no-op peer transport for single-member clusters."""
 
     def start(self, receiver: IRaftReceiver) -> None:
-        """There is nothing to start."""
+        """Do nothing: this transport opens no ports."""
 
     def stop(self) -> Deferred[None]:
-        """Return a Deferred that has fired: there is nothing to stop."""
+        """Return an already fired Deferred: there are no connections to close."""
         return succeed(None)
 
     def add_peer(self, member: int, urls: Sequence[str]) -> None:
         """Ignore the peer."""
 
     def remove_peer(self, member: int) -> None:
-        """Do nothing."""
+        """Do nothing: this transport tracks no peers."""
 
     def send(self, messages: Sequence[Message]) -> None:
         """Drop the messages."""
 
     def send_snapshot(self, message: Message, image: IImage) -> None:
-        """Drop the snapshot; a member that is alone sends none."""
+        """Close the database snapshot without sending it."""
         image.close()
 
     def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
-        """Fail at once: there is no peer to answer."""
+        """Fail the peer RPC immediately with a timeout error."""
         return fail(TimeoutError())
 
     def active_since(self, member: int) -> float | None:
@@ -53,10 +53,10 @@ class NoPeers:
 
 @implementer(IPlugin, IPeerTransportFactory)
 class NoPeersFactory:
-    """``--peer-transport none``."""
+    """The plugin factory for ``--peer-transport none``."""
 
     name = NOBODY
-    help = "None: the member stays alone."
+    help = "No peer connections; for single-member clusters only."
     options: ClassVar[dict[str, PluginOption]] = {}
 
     def open(self, config: Any, reactor: Any, **options: Any) -> NoPeers:
@@ -67,12 +67,12 @@ class NoPeersFactory:
 @implementer(IPeerTransport)
 class OnOtherClock:
     """
-    A transport whose clock is not the member's: times are converted.
+    A peer transport wrapper that converts timestamps from the transport's clock to the member's.
 
     Args:
-        transport: The transport.
-        theirs: Its clock.
-        ours: The member's.
+        transport: The wrapped transport.
+        theirs: The transport's clock.
+        ours: The member's clock.
     """
 
     def __init__(self, transport: Any, theirs: Callable[[], float], ours: Callable[[], float]) -> None:
@@ -101,17 +101,16 @@ class OnOtherClock:
 
 def open_transport(config: Config, reactor: Any) -> IPeerTransport:
     """
-    Make the transport that the configuration names.
+    Create the peer transport selected by ``--peer-transport``.
 
     Raises:
-        ConfigError: There is no such transport or option; or the member is one of several, and the transport
-            reaches no peer.
+        ConfigError: The transport or an option is unknown, or a multi-member cluster selects ``none``.
     """
     factory, options = chosen("--peer-transport", config.peer_transport)
     if factory.name == NOBODY and (
         len(config.initial_cluster) > 1 or config.initial_cluster_state == "existing"
     ):
         raise ConfigError(
-            f"this member is to be one of several, but --peer-transport={NOBODY} leads to none of the others"
+            f"--peer-transport={NOBODY} supports only single-member clusters; use --peer-transport=tcp"
         )
     return IPeerTransport(factory.open(config, reactor, **options))

@@ -1,8 +1,8 @@
 """
-One connection between two members: it moves frames, and notices when the other end is gone.
+A framed connection between two members, with a handshake and keepalives.
 
-Each end first sends a `Hello`; only then is anything else sent.  From then on each end must be heard every
-few seconds: the one that dialed sends a `Kind.PING`, and the other answers.
+Both ends exchange a `Hello` before any other frame.  The dialing end then sends a `Kind.PING` every second,
+and either end closes the connection if it receives nothing for a few seconds.
 """
 
 from __future__ import annotations
@@ -27,25 +27,25 @@ from twistedetcd.protocols.tcp import send_at_once
 from twistedetcd.protocols.writing import write_now
 
 GREETING_SECONDS = 5.0
-"""How long the other end may take to send its `Hello`, the handshake of TLS included."""
+"""Timeout for receiving the peer's `Hello`, including the TLS handshake."""
 UNREADABLE, BROKEN = "frames", "broken"
-"""Words of a `Refused` for a connection whose frames cannot be read, or that ended within one."""
+"""`Refused` reason codes for an invalid frame, and for a connection closed in the middle of a frame."""
 PING_SECONDS = 1.0
 SILENCE_SECONDS = 5.0
-"""A connection on which nothing is heard for so long is given up; see ``--raft-read-timeout``."""
+"""Default read timeout of a peer connection; see ``--raft-read-timeout``."""
 RECEIVE_BYTES = 1 << 17
-"""Bytes read at a time, and a turn: more than what a turn of a busy leader appends."""
+"""Bytes read from the socket per reactor iteration; more than a busy leader appends in one iteration."""
 
 _TIME = struct.Struct(">d")
 
 
-class Refused(Exception):  # noqa: N818  (a refusal is an answer)
+class Refused(Exception):  # noqa: N818  (also describes a normal close)
     """
-    Why one end refuses or ends a connection.
+    The reason a peer connection was rejected or closed.
 
     Attributes:
-        word: The reason as a word, for programs.
-        text: The reason as a sentence.
+        word: A machine-readable reason code.
+        text: A human-readable explanation.
     """
 
     def __init__(self, word: str, text: str) -> None:
@@ -55,53 +55,53 @@ class Refused(Exception):  # noqa: N818  (a refusal is an answer)
 
 
 class Owner(Protocol):
-    """The owner of a connection, which calls these methods.  Subclasses define those that they need."""
+    """The callbacks that a `PeerConnection` invokes.  Subclasses override those they need."""
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> Hello | None:
         """
-        Check the `Hello` of the other end.
+        Validate the peer's handshake message.
 
         Returns:
-            The answer, for a connection that was accepted; ``None`` for one that this member dialed.
+            The `Hello` to reply with on an inbound connection; ``None`` on an outbound one.
 
         Raises:
             Refused: This member refuses the connection.
         """
 
     def opened(self, connection: PeerConnection) -> None:
-        """The greeting is complete: frames may be sent."""
+        """Handle completion of the handshake; frames may now be sent."""
 
     def taken(self, connection: PeerConnection, kind: Kind, body: bytes) -> None:
         """
-        Handle a frame; a `Kind.PING` has been answered already.
+        Handle a received frame.  The connection has already replied to a `Kind.PING`.
 
         Raises:
-            FrameError: The frame is invalid; the connection is given up.
+            FrameError: The frame is invalid, which closes the connection.
         """
 
     def heard(self, connection: PeerConnection, received_bytes: int) -> None:
-        """Note that ``received_bytes`` came."""
+        """Record that ``received_bytes`` bytes were read and their complete frames handled."""
         return
 
     def round_trip(self, connection: PeerConnection, seconds: float) -> None:
-        """Note the time of a round trip, which the end that dialed measures."""
+        """Record a ping's round-trip time; called on the dialing end."""
         return
 
     def ready(self, connection: PeerConnection) -> None:
-        """All that was sent is on its way: there is room for more."""
+        """Resume sending: the connection's send queue has drained."""
         return
 
     def lost(self, connection: PeerConnection, why: Refused | Failure) -> None:
-        """The connection is over."""
+        """Handle the loss of the connection."""
 
 
 class Limits(NamedTuple):
-    """What a connection allows the other end."""
+    """The frame size limit and read timeout of a peer connection."""
 
     frame_bytes_max: int
-    """The longest frame after the greeting."""
+    """Maximum frame size after the handshake."""
     silence_seconds: float = SILENCE_SECONDS
-    """After how long without a word from it the connection is given up."""
+    """The connection is closed after receiving nothing for this long."""
 
 
 @implementer(IPushProducer)
@@ -110,18 +110,18 @@ class PeerConnection(TwistedProtocol):
     A connection between two members.
 
     Args:
-        owner: Its owner.
-        clock: For time limits and pings.
-        limits: What the other end may do.
-        ours: This member's `Hello` if it dialed; ``None`` if it accepted the connection.
+        owner: Receives the connection's events.
+        clock: Schedules timeouts and pings.
+        limits: The frame size limit and read timeout.
+        ours: This member's `Hello` on an outbound connection; ``None`` on an inbound one.
 
     Attributes:
-        owner: Likewise; may be changed once the `Hello` of the other end has come.
-        theirs: The `Hello` of the other end.
+        owner: The current event receiver; may be replaced once the peer's `Hello` has arrived.
+        theirs: The peer's `Hello`, once received.
     """
 
     transport: Any
-    _hand_over: Callable[[bytes], object]
+    _write_now: Callable[[bytes], object]
 
     def __init__(self, owner: Owner, clock: IReactorTime, limits: Limits, ours: Hello | None = None) -> None:
         self.owner = owner
@@ -133,36 +133,36 @@ class PeerConnection(TwistedProtocol):
         self._blocked = self._over = self._direct = self._writing = False
         self._why: Refused | None = None
         self._waiting = Waiting()
-        self._heard_at = 0.0
+        self._last_activity = 0.0
         self._lost = False
-        self._told: list[Deferred[None]] = []
+        self._close_waiters: list[Deferred[None]] = []
 
     @property
     def open(self) -> bool:
-        """Whether the greeting is complete, and nothing has ended the connection."""
+        """Whether the handshake is complete and the connection is not closing."""
         return self.theirs is not None and not self._over
 
     @property
     def over(self) -> bool:
-        """Whether something has ended the connection."""
+        """Whether the connection is closing or closed."""
         return self._over
 
     @property
     def blocked(self) -> bool:
-        """Whether the transport takes nothing more for now."""
+        """Whether the transport is applying backpressure, so that new frames are queued."""
         return self._blocked
 
-    # What Twisted calls.
+    # Twisted callbacks.
 
     def connectionMade(self) -> None:
         send_at_once(self.transport)
         self._direct = isinstance(self.transport, TCPConnection)
         if self._direct:
             self.transport.bufferSize = RECEIVE_BYTES
-        # That of `PromptTLS`, or of a wrapper around it.
-        self._hand_over = getattr(self.transport, "write_now", self.transport.write)
-        self._heard_at = self._clock.seconds()
-        self._timer = self._clock.callLater(GREETING_SECONDS, self._no_greeting)
+        # `PromptTLS` and its wrappers offer an unbuffered write.
+        self._write_now = getattr(self.transport, "write_now", self.transport.write)
+        self._last_activity = self._clock.seconds()
+        self._timer = self._clock.callLater(GREETING_SECONDS, self._handshake_timed_out)
         self.transport.registerProducer(self, True)
         if self._ours is not None:
             self._write(frame(Kind.HELLO, self._ours.encode()))
@@ -170,22 +170,22 @@ class PeerConnection(TwistedProtocol):
     def dataReceived(self, data: bytes) -> None:
         if self._over:
             return
-        self._heard_at = self._clock.seconds()
+        self._last_activity = self._clock.seconds()
         try:
             for kind, body in self._frames.receive(data):
                 if self._over:
                     return
                 if self.theirs is None:
-                    self._greeted(kind, body)
+                    self._handle_handshake(kind, body)
                 elif kind is Kind.PING:
                     self.send([frame(Kind.PONG, body)])
                     self.owner.taken(self, kind, body)
                 elif kind is Kind.PONG:
-                    self._came_back(body)
+                    self._handle_pong(body)
                 else:
                     self.owner.taken(self, kind, body)
         except FrameError as error:
-            was_open = self.open  # then the frames before the invalid one count
+            was_open = self.open  # valid frames before the invalid one must still be reported
             self.hang_up(Refused(UNREADABLE, str(error)))
         else:
             was_open = self.open
@@ -199,8 +199,8 @@ class PeerConnection(TwistedProtocol):
         self._waiting.take_all()
         self._lost = True
         self.owner.lost(self, self._why or self._failed_handshake(reason) or self._broken(reason) or reason)
-        for told in self._told:
-            told.callback(None)
+        for waiter in self._close_waiters:
+            waiter.callback(None)
 
     def _failed_handshake(self, reason: Failure) -> Refused | None:
         if reason.check(TLSError) and self.theirs is None:
@@ -210,25 +210,25 @@ class PeerConnection(TwistedProtocol):
     def _broken(self, reason: Failure) -> Refused | None:
         if self.theirs is None or not self._frames.incomplete:
             return None
-        return Refused(BROKEN, f"it ended within a frame: {reason.getErrorMessage()}")
+        return Refused(BROKEN, f"connection closed in the middle of a frame: {reason.getErrorMessage()}")
 
-    # The greeting.
+    # Handshake.
 
-    def _greeted(self, kind: Kind, body: bytes) -> None:
+    def _handle_handshake(self, kind: Kind, body: bytes) -> None:
         try:
             if self._ours is None:
                 if kind is not Kind.HELLO:
-                    raise FrameError(f"it begins with a frame of kind {kind.name}")
-                answer = self.owner.greet(self, self._understood(body))
-                assert answer is not None, "the accepting side names itself"
+                    raise FrameError(f"expected a HELLO frame, got {kind.name}")
+                answer = self.owner.greet(self, self._parse_hello(body))
+                assert answer is not None, "the accepting end must reply with a Hello"
                 self._write(frame(Kind.WELCOME, answer.encode()))
             elif kind is Kind.REFUSED:
                 word, _, text = body.decode(errors="replace").partition(" ")
                 raise Refused(word, text)
             elif kind is not Kind.WELCOME:
-                raise FrameError(f"it answers with a frame of kind {kind.name}")
+                raise FrameError(f"expected a WELCOME frame, got {kind.name}")
             else:
-                self.owner.greet(self, self._understood(body))
+                self.owner.greet(self, self._parse_hello(body))
         except Refused as refused:
             if self._ours is None:
                 self._write(frame(Kind.REFUSED, f"{refused.word} {refused.text}".encode()))
@@ -236,41 +236,41 @@ class PeerConnection(TwistedProtocol):
             return
         self._frames.bytes_max = self._limits.frame_bytes_max
         self._timer.cancel()
-        self._timer = self._clock.callLater(PING_SECONDS, self._watch)
+        self._timer = self._clock.callLater(PING_SECONDS, self._keepalive)
         self.owner.opened(self)
 
-    def _understood(self, body: bytes) -> Hello:
+    def _parse_hello(self, body: bytes) -> Hello:
         self.theirs = theirs = Hello.decode(body)
         if theirs.protocol != PROTOCOL:
             self.theirs = None
             raise Refused("protocol", f"it speaks version {theirs.protocol} of this protocol, not {PROTOCOL}")
         return theirs
 
-    def _no_greeting(self) -> None:
-        self.hang_up(Refused("greeting", f"it did not say who it is within {GREETING_SECONDS:g} s"))
-        self.transport.abortConnection()  # also if it does not take our refusal
+    def _handshake_timed_out(self) -> None:
+        self.hang_up(Refused("greeting", f"peer handshake timed out after {GREETING_SECONDS:g} s"))
+        self.transport.abortConnection()  # even if a refusal is still waiting to be flushed
 
-    def _watch(self) -> None:
+    def _keepalive(self) -> None:
         now = self._clock.seconds()
         if self._over:
-            self.transport.abortConnection()  # it had time to take what was written before the end
+            self.transport.abortConnection()  # the graceful close has had time to flush
             return
-        if now - self._heard_at > self._limits.silence_seconds:
-            self.hang_up(Refused("silence", f"it was not heard for {self._limits.silence_seconds:g} s"))
+        if now - self._last_activity > self._limits.silence_seconds:
+            self.hang_up(Refused("silence", f"no data received for {self._limits.silence_seconds:g} s"))
             return
-        self._timer = self._clock.callLater(PING_SECONDS, self._watch)
+        self._timer = self._clock.callLater(PING_SECONDS, self._keepalive)
         if self._ours is not None:
             self.send([frame(Kind.PING, _TIME.pack(now))])
 
-    def _came_back(self, body: bytes) -> None:
+    def _handle_pong(self, body: bytes) -> None:
         if len(body) != _TIME.size:
-            raise FrameError("a sign of life of another length than ours")
+            raise FrameError("PONG frame has an invalid length")
         self.owner.round_trip(self, max(0.0, self._clock.seconds() - _TIME.unpack(body)[0]))
 
     # Sending.
 
     def send(self, frames: Sequence[bytes]) -> bool:
-        """Send frames, in order; false if there was no room for all of them, and the last ones are lost."""
+        """Send frames in order; return false if a full queue or a closed connection dropped any."""
         if self._over:
             return False
         if not self._blocked:
@@ -280,12 +280,12 @@ class PeerConnection(TwistedProtocol):
 
     def _write(self, data: bytes) -> None:
         if self._direct:
-            # The transport's buffer is empty: write now, and not in the reactor's next turn.
+            # The transport's buffer is empty: write without waiting for the next reactor iteration.
             if write_now(self.transport, data):
                 self._blocked = True
         else:
             self._writing = True
-            self._hand_over(data)
+            self._write_now(data)
             self._writing = False
 
     def pauseProducing(self) -> None:
@@ -293,9 +293,9 @@ class PeerConnection(TwistedProtocol):
 
     def resumeProducing(self) -> None:
         self._blocked = False
-        self._heard_at = self._clock.seconds()  # the other end takes what is sent
+        self._last_activity = self._clock.seconds()  # the peer is reading, so it is alive
         if self._writing:
-            return  # a write was too large for the transport, but not for the socket; its caller goes on
+            return  # paused and resumed within one write; its caller continues sending
         while self._waiting and not self._blocked:
             self._write(self._waiting.take())
         if not self._blocked and self.open:
@@ -306,24 +306,24 @@ class PeerConnection(TwistedProtocol):
 
     def when_lost(self) -> Deferred[None]:
         """Return a Deferred that fires once the connection is closed."""
-        if self._lost or self.transport is None:  # or it never was
+        if self._lost or self.transport is None:  # closed, or never connected
             return succeed(None)
-        self._told.append(Deferred())
-        return self._told[-1]
+        self._close_waiters.append(Deferred())
+        return self._close_waiters[-1]
 
     def hang_up(self, why: Refused, in_order: bool = False) -> None:
         """
-        End the connection.
+        Close the connection.
 
         Args:
-            why: The reason that the owner gets.
-            in_order: Whether what was written is sent first.
+            why: The reason passed to `Owner.lost`.
+            in_order: Flush written data first instead of aborting.
         """
         if not self._over:
             self._over = True
             self._why = why
             if self.transport is None:
-                return  # it was never made
+                return  # never connected
             if in_order:
                 self.transport.unregisterProducer()
                 self.transport.loseConnection()

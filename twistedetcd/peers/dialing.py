@@ -1,4 +1,4 @@
-"""A connection to a peer that is dialed again whenever it is lost."""
+"""Outbound peer connections that reconnect with exponential backoff."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ from twistedetcd.peers.frames import Hello, Kind
 from twistedetcd.peers.outbox import Waiting
 
 AGAIN_SECONDS = 0.1
-"""The longest wait before the first new attempt; it doubles with each further failure,"""
+"""Initial reconnect delay; it doubles after each failure."""
 AGAIN_SECONDS_MAX = 1.0
-"""up to this.  Half of the wait is random, so that members do not dial all at once."""
+"""Maximum reconnect delay.  Half of each delay is jitter, so that members do not all dial at once."""
 ATTEMPT_SECONDS = 8.0
 """
-An attempt takes no longer, whatever the endpoint does: its search for addresses may never end, and another
-URL of the peer may do.  A later attempt gets the answer of a search that goes on.  A system whose first name
-server is dead asks the second one after 5 s (``timeout`` in resolv.conf), which is in time.
+Overall timeout of a connection attempt: DNS resolution may hang while another of the peer's URLs would work.
+A later attempt shares a lookup that is still in flight.  The value leaves the resolver time to fall back to
+its second name server after 5 s (``timeout`` in resolv.conf).
 """
 
 
 class LineOwner(Protocol):
-    """The owner of a line."""
+    """The callbacks that a reconnecting peer connection (`Line`) invokes."""
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> Hello | None:
-        """As `Owner.greet`; likewise the next three."""
+        """Validate the peer's handshake.  This and the next three methods are as in `Owner`."""
 
     def taken(self, connection: PeerConnection, kind: Kind, body: bytes) -> None: ...
 
@@ -39,32 +39,32 @@ class LineOwner(Protocol):
     def round_trip(self, connection: PeerConnection, seconds: float) -> None: ...
 
     def connected(self, line: Line) -> None:
-        """The connection is open: what is sent arrives."""
+        """Handle an outbound connection that has completed its handshake."""
 
     def disconnected(self, line: Line, why: Refused | Failure, was_open: bool, dropped: bool) -> None:
         """
-        The connection is over.
+        Handle a lost connection or a failed connection attempt.
 
         Args:
-            line: Its line.
+            line: The affected connection.
             why: The reason.
-            was_open: Whether `connected` was called; else it could not be made.
-            dropped: Whether frames that were sent may be lost.
+            was_open: Whether `connected` was called; false for a failed attempt.
+            dropped: Whether sent frames may have been lost.
         """
 
 
 class Line(Owner):
     """
-    A connection to a peer, made again whenever it is lost.
+    An outbound connection to a peer that reconnects whenever it is lost.
 
     Args:
-        clock: For dialing again.
-        jitter: A `random.random`.
-        endpoint: Returns the endpoint of a URL.
-        urls: The peer's URLs; one after the other is tried.
+        clock: Schedules reconnects.
+        jitter: Returns a number in [0, 1), like `random.random`.
+        endpoint: Returns the client endpoint for a URL.
+        urls: The peer's URLs, tried in rotation.
         ours: This member's `Hello`.
-        limits: Those of the connection.
-        owner: Its owner.
+        limits: The frame size limit and read timeout.
+        owner: Receives the connection's events.
 
     Attributes:
         url: The URL that was dialed last.
@@ -90,11 +90,11 @@ class Line(Owner):
         self._owner = owner
         self._connection: PeerConnection | None = None
         self._dialing: Deferred[Any] | None = None
-        self._again: IDelayedCall | None = None
+        self._retry: IDelayedCall | None = None
         self._failures = 0
         self._stopped = False
         self._was_open = False
-        # Frames sent before the first attempt has failed: it may well succeed.
+        # Frames are buffered during the first connection attempt, which is likely to succeed.
         self._held = Waiting()
 
     @property
@@ -103,36 +103,36 @@ class Line(Owner):
         return self._connection is not None and self._connection.open
 
     def dial(self) -> None:
-        """Dial now, if there is neither a connection nor an attempt to make one."""
+        """Dial immediately, unless already connected or connecting."""
         if self._stopped or self._dialing is not None or self._connection is not None:
             return
-        if self._again is not None:
-            self._again.cancel()
-            self._again = None
+        if self._retry is not None:
+            self._retry.cancel()
+            self._retry = None
         self.url = url = self._urls[self._failures % len(self._urls)]
         connection = PeerConnection(self, self._clock, self._limits, self._ours)
         factory = Factory.forProtocol(lambda: connection)
         factory.noisy = False
-        # An endpoint may fail at once, or refuse the URL: others have added the member with that.
+        # Creating the endpoint may raise: the URL comes from the membership and may be invalid.
         self._dialing = dialing = maybeDeferred(lambda: self._endpoint(url).connect(factory))
         dialing.addTimeout(ATTEMPT_SECONDS, self._clock).addCallbacks(self._made, self._failed)
 
     def stop(self) -> Deferred[None]:
-        """Stop for good; the Deferred fires once the connection is closed."""
+        """Stop reconnecting and close the connection; the Deferred fires once it is closed."""
         self._stopped = True
         self._held.take_all()
-        if self._again is not None:
-            self._again.cancel()
-            self._again = None
+        if self._retry is not None:
+            self._retry.cancel()
+            self._retry = None
         if self._dialing is not None:
             self._dialing.cancel()
         if self._connection is None:
             return succeed(None)
-        self._connection.hang_up(Refused("stopped", "not needed any more"))
+        self._connection.hang_up(Refused("stopped", "connection is no longer needed"))
         return self._connection.when_lost()
 
     def send(self, frames: Sequence[bytes]) -> bool:
-        """Send frames, in order; false if the last of them, or all, are lost."""
+        """Send frames in order; return false if some trailing frames, or all, were dropped."""
         connection = self._connection
         if connection is not None and connection.open:
             return connection.send(frames)
@@ -142,19 +142,21 @@ class Line(Owner):
 
     def _made(self, connection: object) -> None:
         self._dialing = None
-        assert isinstance(connection, PeerConnection), "that is what the factory makes"
+        assert isinstance(connection, PeerConnection), "the factory builds a PeerConnection"
         self._connection = connection
         if self._stopped:
-            connection.hang_up(Refused("stopped", "not needed any more"))
+            connection.hang_up(Refused("stopped", "connection is no longer needed"))
         elif connection.over:
-            self._over(Refused("lost", "it hung up at once"))  # before `_made` was called
+            self._handle_loss(
+                Refused("lost", "peer closed the connection immediately")
+            )  # before `_made` was called
 
     def _failed(self, failure: Failure) -> None:
         self._dialing = None
         if not self._stopped:
-            self._over(failure)
+            self._handle_loss(failure)
 
-    def _over(self, why: Refused | Failure) -> None:
+    def _handle_loss(self, why: Refused | Failure) -> None:
         was_greeted = self._connection is not None and self._connection.theirs is not None
         was_open, self._was_open = self._was_open, False
         self._connection = None
@@ -163,11 +165,11 @@ class Line(Owner):
         dropped = bool(self._held.take_all()) or was_greeted
         seconds = min(AGAIN_SECONDS_MAX, AGAIN_SECONDS * 2 ** min(self._failures, 10))
         self._failures += 1
-        self._again = self._clock.callLater(seconds * (0.5 + 0.5 * self._jitter()), self._dial_again)
+        self._retry = self._clock.callLater(seconds * (0.5 + 0.5 * self._jitter()), self._redial)
         self._owner.disconnected(self, why, was_open, dropped)
 
-    def _dial_again(self) -> None:
-        self._again = None
+    def _redial(self) -> None:
+        self._retry = None
         self.dial()
 
     # Called by the connection: see `Owner`.
@@ -194,5 +196,5 @@ class Line(Owner):
         self._owner.round_trip(connection, seconds)
 
     def lost(self, connection: PeerConnection, why: Refused | Failure) -> None:
-        if self._dialing is None:  # else `_made` finds out
-            self._over(why)
+        if self._dialing is None:  # otherwise `_made` handles the loss
+            self._handle_loss(why)

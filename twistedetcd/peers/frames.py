@@ -1,11 +1,10 @@
 """
-The frames that members exchange: a length, a kind, a body.  No I/O.
+The peer wire format, without I/O.  A frame consists of a length, a kind byte and a body.
 
-A length is four bytes, big-endian, and counts the kind's byte and the body.  The first frame, from the end
-that dials, is short, so its first byte is zero: neither HTTP nor TLS begins like that.
+The length is four bytes, big-endian, and covers the kind and the body.  The dialing end's first frame is
+short, so its first byte is zero, which distinguishes the protocol from HTTP and TLS.
 
-Yours to change: add a kind; numbers that were in use once are not used again.
-Never: what a message or an image means.
+New kinds may be added, but a kind's number is never reused.  Raft messages and snapshots are opaque here.
 """
 
 from __future__ import annotations
@@ -16,59 +15,59 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 PROTOCOL: Final = 1
-"""The version of this protocol: members that speak another one do not understand each other."""
+"""The peer protocol version; members with different versions reject each other."""
 HELLO_BYTES_MAX: Final = 4096
-"""The longest frame before the greeting is complete."""
+"""Maximum frame size before the handshake is complete."""
 HEAD_BYTES: Final = 5
 
 
 class Kind(IntEnum):
-    """The kinds of frames."""
+    """The frame types of the peer protocol."""
 
     HELLO = 0
-    """The first frame, from the end that dials: a `Hello`."""
+    """Opens the handshake; the body is the dialing end's `Hello`."""
     WELCOME = 1
-    """The answer: a `Hello` of the other end."""
+    """Completes the handshake; the body is the accepting end's `Hello`."""
     REFUSED = 2
-    """Or this answer, which ends the connection: a word, a space, and a sentence."""
+    """Rejects the handshake and ends the connection: a reason code, a space, and an explanation."""
     PING = 3
-    """Eight bytes that come back."""
+    """A keepalive: eight bytes that the peer echoes in a ``PONG``."""
     PONG = 4
     MESSAGE = 5
-    """A raft message."""
+    """A Raft message."""
     ASK = 6
-    """A question: eight bytes of its number, a byte of the length of a word, the word, the body."""
+    """A peer RPC request: ID (8 bytes), method name length (1 byte), method name, payload."""
     ANSWER = 7
-    """Eight bytes of the question's number, the answer."""
+    """A peer RPC response: request ID (8 bytes), payload."""
     NO_ANSWER = 8
-    """Eight bytes of the question's number, a byte of the error's code, its text."""
+    """A peer RPC error: request ID (8 bytes), status code (1 byte), error message."""
     REMOVED = 9
-    """The end that gets this is no member any more."""
+    """Notifies the recipient that it was removed from the cluster."""
     IMAGE = 10
-    """An image of a store begins: the snapshot's message."""
+    """Starts a database snapshot transfer; the body is the Raft snapshot message."""
     PIECE = 11
-    """The next bytes of the image."""
+    """The next chunk of the database snapshot."""
     IMAGE_END = 12
-    """The end of the image: eight bytes of its length, four of its CRC-32C."""
+    """Ends the database snapshot: total length (8 bytes), CRC-32C (4 bytes)."""
     TAKEN = 13
-    """The answer to an image: it is durable."""
+    """Acknowledges that the database snapshot is durable."""
     NOT_TAKEN = 14
-    """Or this: it is not wanted, or of no use; a sentence."""
+    """Rejects an unneeded or unusable database snapshot; the body is the reason."""
 
 
 _KINDS: Final = tuple(Kind)
 
 
 class FrameError(Exception):
-    """The other end does not speak this protocol; the text is a sentence."""
+    """The remote end violated the peer protocol."""
 
 
 class Frames:
     """
-    Bytes in, frames out.
+    An incremental parser that splits received bytes into frames.
 
     Attributes:
-        bytes_max: The longest frame, counted as its length is.
+        bytes_max: The maximum value of a frame's length field.
     """
 
     def __init__(self, bytes_max: int = HELLO_BYTES_MAX) -> None:
@@ -77,32 +76,32 @@ class Frames:
 
     @property
     def incomplete(self) -> bool:
-        """Whether a part of a frame has come, and the rest has not."""
+        """Whether a partial frame is buffered."""
         return bool(self._buffer)
 
     def receive(self, data: bytes) -> Iterator[tuple[Kind, bytes]]:
         """
-        Take in bytes that were received.
+        Parse received bytes into frames.
 
         Yields:
-            The frames that are complete now, in order; `bytes_max` may be changed in between.
+            The kind and body of each complete frame; `bytes_max` may be changed between frames.
 
         Raises:
-            FrameError: A frame is longer than `bytes_max`, or of no known kind.
+            FrameError: A frame exceeds `bytes_max` or has an unknown kind.
         """
         buffer = self._buffer
         if buffer:
             buffer += data
-            data = buffer  # type: ignore[assignment]  # a bytearray, of which only copies leave
+            data = buffer  # type: ignore[assignment]  # only copies of the bytearray are yielded
         at, end = 0, len(data)
         try:
             while end - at >= HEAD_BYTES:
                 length = int.from_bytes(data[at : at + 4], "big")
                 if not 0 < length <= self.bytes_max:
-                    raise FrameError(f"a frame of {length} bytes, where 1 to {self.bytes_max} are allowed")
+                    raise FrameError(f"invalid frame length {length}: expected 1 to {self.bytes_max} bytes")
                 number = data[at + 4]
                 if number >= len(_KINDS):
-                    raise FrameError(f"a frame of kind {number}, which is not known")
+                    raise FrameError(f"unknown frame kind {number}")
                 if end - at - 4 < length:
                     break
                 start, at = at + HEAD_BYTES, at + 4 + length
@@ -115,34 +114,34 @@ class Frames:
 
 
 def frame(kind: Kind, *parts: bytes) -> bytes:
-    """One frame; its body is all parts together."""
+    """Encode a frame whose body is the concatenation of ``parts``."""
     return b"".join(((1 + sum(map(len, parts))).to_bytes(4, "big"), bytes((kind,)), *parts))
 
 
 class Lane(IntEnum):
-    """The purpose of a connection: what is sent on one waits for nothing on another."""
+    """A class of peer traffic.  Each has its own connection, to avoid head-of-line blocking."""
 
     URGENT = 0
-    """Heartbeats and votes; questions and answers."""
+    """Heartbeats, votes and peer RPCs."""
     BULK = 1
-    """All other messages of raft."""
+    """All other Raft messages."""
     IMAGE = 2
-    """One image of a store."""
+    """A single database snapshot transfer."""
 
 
 class Hello(NamedTuple):
-    """How each end introduces itself, and the member that it wants to reach."""
+    """The handshake message, which identifies the cluster, the sender and the intended recipient."""
 
     cluster: int
     sender: int
     to: int
     lane: Lane
     server: str
-    """The version of its server, for the log."""
+    """The sender's server version, for logging."""
     protocol: int = PROTOCOL
 
     def encode(self) -> bytes:
-        """As JSON, so that later versions may say more."""
+        """Encode the handshake message as JSON, so that later versions can add fields."""
         return json.dumps(
             {
                 "protocol": self.protocol,
@@ -157,10 +156,10 @@ class Hello(NamedTuple):
     @classmethod
     def decode(cls, data: bytes) -> Hello:
         """
-        Read a `Hello`.
+        Parse a JSON handshake message.
 
         Raises:
-            FrameError: ``data`` is none.
+            FrameError: ``data`` is not a valid `Hello`.
         """
         try:
             fields = json.loads(data)
@@ -168,8 +167,8 @@ class Hello(NamedTuple):
             cluster, sender, to = (int(fields[name], 16) for name in ("cluster", "from", "to"))
             hello = cls(cluster, sender, to, Lane[fields["lane"].upper()], str(fields["server"]), protocol)
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
-            # In ASCII: PyPy (7.3.19) cannot format what it says of JSON that is none.
-            raise FrameError(f"what it says of itself cannot be read: {error!a}") from error
+            # `!a` because PyPy 7.3.19 cannot otherwise format some JSON decoding errors.
+            raise FrameError(f"malformed peer handshake: {error!a}") from error
         if not all(0 < number < 1 << 64 for number in hello[:3]):
-            raise FrameError("what it says of itself cannot be read: an id is not of 64 bits")
+            raise FrameError("malformed peer handshake: IDs must be nonzero 64-bit integers")
         return hello

@@ -1,12 +1,9 @@
 """
-Host names, looked up by the system in threads that nothing waits for.
+Hostname resolution with ``getaddrinfo`` in daemon threads.
 
-Only ``getaddrinfo`` knows what a name means on this machine, by its hosts, search domains and nsswitch.conf.
-While name servers are silent it blocks for up to a minute.  In Twisted's own threads a few such names would
-hold up all others, and the end of the process.  Twisted also refuses names that are none on the internet, as
-those with underscores, which containers have.
-
-Never: a look-up of our own; a thread that the process waits for when it ends.
+Only ``getaddrinfo`` honours the hosts file, search domains and nsswitch.conf, but it blocks for up to a
+minute when name servers do not respond.  In Twisted's thread pool, a few such lookups would delay all others
+and block process exit.  Twisted also rejects hostnames with underscores, which containers use.
 """
 
 from __future__ import annotations
@@ -32,25 +29,25 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 LOOKUPS_MAX = 64
-"""Names that are looked up at the same time, each in a thread of its own."""
+"""Maximum number of concurrent DNS lookups, each of which uses a thread."""
 
 Run = Callable[[Callable[[], None]], None]
 """Runs a function in a thread; raises RuntimeError if the system has none left."""
 
 
 def run_aside(work: Callable[[], None]) -> None:
-    """Run a function in a thread that ends with the process, whatever it does."""
+    """Run a function in a daemon thread, which does not delay process exit."""
     Thread(target=work, name="twistedetcd names", daemon=True).start()
 
 
 class Names:
     """
-    Looks names up.  Whoever asks for one that is being looked up gets the same answer.
+    A hostname resolver.  Concurrent requests for the same name share one lookup.
 
     Args:
-        reactor: Where the answers go.
-        getaddrinfo: As in `socket`.
-        run: Runs a look-up.
+        reactor: Results are delivered in this reactor's thread.
+        getaddrinfo: The blocking resolver, as in `socket`.
+        run: Runs a lookup in a thread.
     """
 
     def __init__(
@@ -63,52 +60,51 @@ class Names:
 
     def look_up(self, host: str) -> Deferred[Sequence[str]]:
         """
-        Return the addresses of a host, the one to be tried first in front.
+        Return the IP addresses of a host, in order of preference.
 
         Raises:
-            DNSLookupError: It has none, or too many names are being looked up.
+            DNSLookupError: The name does not resolve, or too many lookups are in flight.
         """
         asked: Deferred[Sequence[str]] = Deferred()
         if host in self._waiting:
             self._waiting[host].append(asked)
         elif len(self._waiting) >= LOOKUPS_MAX:
-            asked.errback(DNSLookupError(f"{LOOKUPS_MAX} other names are being looked up"))
+            asked.errback(DNSLookupError(f"too many concurrent DNS lookups (limit {LOOKUPS_MAX})"))
         else:
             self._waiting[host] = [asked]
             try:
-                self._run(lambda: self._ask(host))
+                self._run(lambda: self._resolve(host))
             except RuntimeError as error:
-                self._answered(host, Failure(DNSLookupError(str(error))))
+                self._resolved(host, Failure(DNSLookupError(str(error))))
         return asked
 
-    def _ask(self, host: str) -> None:
-        """Look a name up; runs in a thread."""
+    def _resolve(self, host: str) -> None:
+        """Resolve a hostname; runs in a daemon thread."""
         answer: Sequence[str] | Failure
         try:
             found = self._getaddrinfo(host, None, type=socket.SOCK_STREAM)
             answer = list(dict.fromkeys(place[0] for *_, place in found))
-        except (OSError, ValueError) as error:  # the latter for what cannot be a name
+        except (OSError, ValueError) as error:  # ValueError: malformed hostname
             answer = Failure(DNSLookupError(str(error)))
-        self._reactor.callFromThread(self._answered, host, answer)
+        self._reactor.callFromThread(self._resolved, host, answer)
 
-    def _answered(self, host: str, answer: Sequence[str] | Failure) -> None:
+    def _resolved(self, host: str, answer: Sequence[str] | Failure) -> None:
         for asked in self._waiting.pop(host):
-            asked.callback(answer)  # or errback: a Failure is one either way
+            asked.callback(answer)  # a Failure runs the errbacks
 
 
 @implementer(IStreamClientEndpoint)
 class NamedEndpoint:
     """
-    Connects to a host by its name, at the address that answers first.
+    A client endpoint that resolves a hostname and uses the first address that accepts a connection.
 
     Args:
         reactor: Makes the connections.
-        names: Looks the name up.
-        host: The name.
-        port: The port.
-        seconds: The longest time that an attempt to connect to one address may take.
-        local: The address to connect from, if not the system's choice; then only those of its family are
-            tried, unless the host has none.
+        names: The resolver.
+        host: The hostname.
+        port: The TCP port.
+        seconds: The connect timeout per address.
+        local: An optional source address.  Only addresses of its family are tried, unless the host has none.
     """
 
     def __init__(
@@ -129,14 +125,14 @@ class NamedEndpoint:
         hosts, local, bound = await self._names.look_up(self._host), self._local, None
         if local is not None and (alike := [host for host in hosts if (":" in host) == (":" in local)]):
             hosts, bound = alike, (local, 0)
-        found = _Found(self._reactor, hosts)
-        # The name is not used any more, and this one is allowed everywhere.
+        found = _ResolvedReactor(self._reactor, hosts)
+        # The addresses are already resolved, so pass a placeholder name that Twisted accepts.
         return await HostnameEndpoint(found, "found", self._port, self._seconds, bound).connect(factory)
 
 
 @implementer(IReactorPluggableNameResolver, IHostnameResolver)
-class _Found:
-    """A reactor that knows the addresses already, for `HostnameEndpoint` to try them."""
+class _ResolvedReactor:
+    """A reactor proxy that supplies already resolved addresses to `HostnameEndpoint`."""
 
     def __init__(self, reactor: Any, addresses: Sequence[str]) -> None:
         self._reactor = reactor
@@ -147,7 +143,7 @@ class _Found:
         return getattr(self._reactor, name)
 
     def installNameResolver(self, resolver: Any) -> Any:
-        """Refuse: this is for one connection."""
+        """Raise `NotImplementedError`: this proxy's resolver cannot be replaced."""
         raise NotImplementedError
 
     def resolveHostName(

@@ -1,4 +1,4 @@
-"""Frames that wait for a connection, limited in number and bytes."""
+"""The send queue of a peer connection, bounded by frame count and total size."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from collections import deque
 from collections.abc import Sequence
 
 BYTES_MAX = 32 << 20
-"""The most bytes that are kept."""
+"""Maximum total size of the queued frames."""
 FRAMES_MAX = 4096
-"""The most frames that are kept."""
+"""Maximum number of queued frames."""
 
 
 class Waiting:
-    """Frames in their order."""
+    """A bounded FIFO queue of frames waiting to be sent."""
 
     def __init__(self) -> None:
         self._frames: deque[bytes] = deque()
@@ -22,7 +22,7 @@ class Waiting:
         return bool(self._frames)
 
     def put(self, frames: Sequence[bytes]) -> bool:
-        """Keep frames; false if there was no room for all of them, and the last ones are lost."""
+        """Enqueue frames; return false if the queue filled up and the remaining frames were dropped."""
         for one in frames:
             if self._bytes + len(one) > BYTES_MAX or len(self._frames) >= FRAMES_MAX:
                 return False

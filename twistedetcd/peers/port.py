@@ -1,4 +1,4 @@
-"""The server at a peer URL, for other members and for requests of HTTP/1.1."""
+"""The peer listener, which serves the peer protocol and HTTP/1.1 on the same port."""
 
 from __future__ import annotations
 
@@ -16,36 +16,36 @@ from twistedetcd.protocols.log_limit import Complaints
 from twistedetcd.telling import place, tell
 
 CONNECTIONS_MAX = 256
-"""Connections open at the same time; a further one closes the oldest that is no member's."""
-_HANDSHAKE = 0x16  # of TLS
+"""Maximum open connections on the peer port; a further one evicts the oldest that is not from a member."""
+_HANDSHAKE = 0x16  # first byte of a TLS handshake
 _log = Logger()
 
 
 class PortOwner(Protocol):
-    """The owner of the port."""
+    """Provides the protocols for connections that other members open to the peer port."""
 
     def accepted(self) -> PeerConnection:
         """Return the protocol for a connection that a member has dialed."""
 
 
 class PeerPortProtocol(TwistedProtocol):
-    """A fresh connection, until its first byte tells whether it is a member's."""
+    """Dispatches a new connection to the peer protocol or to HTTP, based on its first byte."""
 
     transport: Any
 
     def __init__(self, factory: PeerPortFactory) -> None:
         self._factory = factory
         self._inner: IProtocol | None = None
-        self._patience: IDelayedCall | None = None
+        self._timeout: IDelayedCall | None = None
 
     @property
     def is_member(self) -> bool:
-        """Whether the other end has introduced itself as a member."""
+        """Whether the remote end has completed the peer handshake."""
         return isinstance(self._inner, PeerConnection) and self._inner.open
 
     def connectionMade(self) -> None:
         self._factory.connections[self] = None
-        self._patience = self._factory.clock.callLater(GREETING_SECONDS, self._give_up)
+        self._timeout = self._factory.clock.callLater(GREETING_SECONDS, self._timed_out)
 
     def dataReceived(self, data: bytes) -> None:
         factory = self._factory
@@ -54,47 +54,47 @@ class PeerPortProtocol(TwistedProtocol):
         elif data[0] != _HANDSHAKE and factory.http is not None:
             inner = factory.http.buildProtocol(self.transport.getPeer())
         else:
-            self.refused("it speaks TLS, which is not spoken here" if data[0] == _HANDSHAKE else "nonsense")
+            self.refused("TLS handshake on a plaintext port" if data[0] == _HANDSHAKE else "unknown protocol")
             self.transport.abortConnection()
             return
         assert inner is not None, "a protocol is built for every address"
-        self._forget()
+        self._cancel_timeout()
         self._inner = inner
         self.dataReceived = inner.dataReceived  # type: ignore[method-assign]
         inner.makeConnection(self.transport)
         inner.dataReceived(data)
 
-    def _give_up(self) -> None:
-        self.refused(f"it said nothing for {GREETING_SECONDS:g} s")
+    def _timed_out(self) -> None:
+        self.refused(f"no data received within {GREETING_SECONDS:g} s of connecting")
         self.transport.abortConnection()
 
-    def _forget(self) -> None:
-        if self._patience is not None and self._patience.active():
-            self._patience.cancel()
+    def _cancel_timeout(self) -> None:
+        if self._timeout is not None and self._timeout.active():
+            self._timeout.cancel()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._factory.lost(self)
-        self._forget()
+        self._cancel_timeout()
         if self._inner is not None:
             self._inner.connectionLost(reason)
 
     def refused(self, why: str) -> None:
-        """Log a refusal, unless the same one was logged before."""
+        """Log that this connection was rejected, suppressing duplicate messages."""
         self._factory.refused(self.transport.getPeer(), why)
 
 
 class PeerPortFactory(Factory):
     """
-    What the connections of a port share.
+    The protocol factory of the peer port, which tracks and limits open connections.
 
     Args:
-        clock: For time limits.
-        owner: Takes the members' connections.
-        http: Builds the protocols of HTTP/1.1; ``None`` to refuse it.
-        complaints: Refusals that were logged.
+        clock: Schedules timeouts.
+        owner: Handles connections from members.
+        http: The factory for HTTP/1.1 connections; ``None`` rejects them.
+        complaints: Suppresses duplicate log messages.
 
     Attributes:
-        connections: Those that are open.
+        connections: The open connections, oldest first.
     """
 
     noisy = False
@@ -111,17 +111,17 @@ class PeerPortFactory(Factory):
 
     def buildProtocol(self, addr: IAddress | None) -> PeerPortProtocol | None:
         if len(self.connections) >= CONNECTIONS_MAX:
-            self.refused(addr, f"{CONNECTIONS_MAX} connections are open already")
+            self.refused(addr, f"too many open connections (limit {CONNECTIONS_MAX})")
             oldest = next((one for one in self.connections if not one.is_member), None)
             if oldest is None:
                 return None
-            # A flood keeps no member away: it sends its `Hello` before others can fill all places.
+            # A flood cannot lock a member out: its `Hello` arrives before its connection is the oldest.
             self.lost(oldest)
             oldest.transport.abortConnection()
         return PeerPortProtocol(self)
 
     def lost(self, connection: PeerPortProtocol) -> None:
-        """Forget a connection that is over."""
+        """Stop tracking a closed connection."""
         self.connections.pop(connection, None)
         if self._ended is not None and not self.connections:
             ended, self._ended = self._ended, None
@@ -137,8 +137,8 @@ class PeerPortFactory(Factory):
         return ended
 
     def refused(self, address: IAddress | None, why: str) -> None:
-        """Log that an address was refused, once for each reason."""
+        """Log a rejected connection, once per host and reason."""
         host = getattr(address, "host", "")
-        if self._complaints.is_new(host, why):  # the port is another one each time
+        if self._complaints.is_new(host, why):  # the source port differs each time
             shown = place(host, getattr(address, "port", 0))
             tell(_log.warn, "rejected connection on peer endpoint", remote_addr=shown, error=why)

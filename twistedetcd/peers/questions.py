@@ -1,4 +1,4 @@
-"""Questions that members ask each other beside raft, and their answers."""
+"""Peer RPCs: requests and responses that members exchange outside Raft."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from twistedetcd.peers.connection import PeerConnection
 from twistedetcd.peers.frames import FrameError, Kind, frame
 
 ASKS_MAX = 1000
-"""Questions of ours that wait for an answer; more are not asked."""
+"""Maximum outgoing peer RPCs in flight; further ones fail immediately."""
 ANSWERING_MAX = 1000
-"""Questions of others that are being answered; more are refused."""
+"""Maximum incoming peer RPCs handled concurrently; further ones are rejected."""
 QUESTION_BYTES_MAX = 64 * 1024
-"""The longest question, as a frame."""
+"""Maximum size of a peer RPC request frame."""
 ANSWER_BYTES_MAX = 8 << 20
-"""The longest answer; one that is longer is refused."""
+"""Maximum size of a peer RPC response; a larger one is replaced by an error."""
 
 _NUMBER = struct.Struct(">Q")
 _log = Logger()
@@ -30,95 +30,95 @@ _log = Logger()
 
 class Questions:
     """
-    The questions that one member asks and answers.
+    A member's client and server for peer RPCs.
 
     Args:
-        clock: For the time limits of answers.
-        receiver: Answers the questions of other members.
+        clock: Schedules request timeouts.
+        receiver: Handles requests from other members.
     """
 
     def __init__(self, clock: IReactorTime, receiver: IRaftReceiver) -> None:
         self._clock = clock
         self._receiver = receiver
         self._number = 0
-        self._asked: dict[int, tuple[int, Deferred[bytes], IDelayedCall]] = {}
-        self._answering = 0
+        self._in_flight: dict[int, tuple[int, Deferred[bytes], IDelayedCall]] = {}
+        self._handling = 0
 
     def ask(
         self, member: int, kind: str, body: bytes, timeout_seconds: float, send: Callable[[bytes], object]
     ) -> Deferred[bytes]:
-        """As `IPeerTransport.ask`; ``send`` is called with the frame."""
-        if len(self._asked) >= ASKS_MAX:
+        """Start a peer RPC (see `IPeerTransport.ask`), passing the request frame to ``send``."""
+        if len(self._in_flight) >= ASKS_MAX:
             return fail(TimeoutError())
         self._number += 1
         answer: Deferred[bytes] = Deferred()
-        late = self._clock.callLater(timeout_seconds, self._late, self._number)
-        self._asked[self._number] = (member, answer, late)
+        late = self._clock.callLater(timeout_seconds, self._timed_out, self._number)
+        self._in_flight[self._number] = (member, answer, late)
         word = kind.encode()
         data = frame(Kind.ASK, _NUMBER.pack(self._number), bytes((len(word),)), word, body)
-        assert len(data) <= QUESTION_BYTES_MAX, "questions are short"
+        assert len(data) <= QUESTION_BYTES_MAX, "peer RPC request is too large"
         send(data)
         return answer
 
-    def _late(self, number: int) -> None:
-        _, answer, _ = self._asked.pop(number)
+    def _timed_out(self, number: int) -> None:
+        _, answer, _ = self._in_flight.pop(number)
         answer.errback(TimeoutError())
 
     def stop(self) -> None:
-        """Fail all questions that wait for an answer."""
-        for member in {member for member, _, _ in self._asked.values()}:
+        """Fail all outgoing peer RPCs that are in flight."""
+        for member in {member for member, _, _ in self._in_flight.values()}:
             self.lost(member)
 
     def lost(self, member: int) -> None:
-        """Fail the questions to a member whose connection is lost: the answers would have come on it."""
-        for number in [number for number, asked in self._asked.items() if asked[0] == member]:
-            _, answer, late = self._asked.pop(number)
+        """Fail the in-flight RPCs to a member after losing the connection that carries their responses."""
+        for number in [number for number, asked in self._in_flight.items() if asked[0] == member]:
+            _, answer, late = self._in_flight.pop(number)
             late.cancel()
             answer.errback(TimeoutError())
 
     def taken(self, connection: PeerConnection, kind: Kind, body: bytes) -> None:
         """
-        Handle a frame that is a question or an answer.
+        Handle a peer RPC request, response or error frame.
 
         Raises:
             FrameError: The frame is invalid.
         """
         if len(body) <= _NUMBER.size - (kind is Kind.ANSWER):
-            raise FrameError(f"a frame of kind {kind.name} with {len(body)} bytes")
+            raise FrameError(f"{kind.name} frame is too short ({len(body)} bytes)")
         if kind is Kind.ASK and len(body) > QUESTION_BYTES_MAX:
-            raise FrameError(f"a question of {len(body)} bytes, where {QUESTION_BYTES_MAX} are allowed")
+            raise FrameError(f"peer RPC request is too large ({len(body)} bytes, limit {QUESTION_BYTES_MAX})")
         [number], rest = _NUMBER.unpack_from(body), body[_NUMBER.size :]
         if kind is Kind.ASK:
-            self._answer(connection, number, rest)
+            self._handle_request(connection, number, rest)
             return
-        assert connection.theirs is not None, "it said who it is"
-        member, answer, late = self._asked.get(number, (0, None, None))
+        assert connection.theirs is not None, "handshake is not complete"
+        member, answer, late = self._in_flight.get(number, (0, None, None))
         if answer is None or late is None or member != connection.theirs.sender:
-            return  # too late
-        del self._asked[number]
+            return  # the request has timed out, or was sent to another member
+        del self._in_flight[number]
         late.cancel()
         if kind is Kind.ANSWER:
             answer.callback(rest)
         else:
             answer.errback(_error(rest))
 
-    def _answer(self, connection: PeerConnection, number: int, rest: bytes) -> None:
-        assert connection.theirs is not None, "it said who it is"
+    def _handle_request(self, connection: PeerConnection, number: int, rest: bytes) -> None:
+        assert connection.theirs is not None, "handshake is not complete"
         length = rest[0]
         try:
             word = rest[1 : 1 + length].decode()
         except UnicodeDecodeError as error:
-            raise FrameError("a question whose kind is no text") from error
-        if self._answering >= ANSWERING_MAX:
+            raise FrameError("peer RPC method name is not valid UTF-8") from error
+        if self._handling >= ANSWERING_MAX:
             self._refuse(Failure(TooManyRequestsError()), connection, number)
             return
-        self._answering += 1
+        self._handling += 1
         asked = maybeDeferred(self._receiver.answer, connection.theirs.sender, word, rest[1 + length :])
-        asked.addBoth(self._answered)
+        asked.addBoth(self._handled)
         asked.addCallbacks(self._send, self._refuse, (connection, number), {}, (connection, number), {})
 
-    def _answered(self, result: bytes | Failure) -> bytes | Failure:
-        self._answering -= 1
+    def _handled(self, result: bytes | Failure) -> bytes | Failure:
+        self._handling -= 1
         return result
 
     def _send(self, body: bytes, connection: PeerConnection, number: int) -> None:
@@ -133,7 +133,7 @@ class Questions:
         if isinstance(error, EtcdError):
             code, text = error.code, error.message
         else:
-            _log.failure("A question of another member could not be answered", failure)
+            _log.failure("peer RPC handler failed unexpectedly", failure)
             code, text = Code.INTERNAL, "internal error"
         connection.send([frame(Kind.NO_ANSWER, _NUMBER.pack(number), bytes((code,)), text.encode())])
 

@@ -1,9 +1,9 @@
 """
-Images of stores on their way to another member, each on a connection of its own.
+Database snapshot transfers between members, each on a dedicated connection.
 
-An image is sent as the message that announces it, its pieces, then its length and checksum; the receiver
-answers once it is durable.  If the transfer breaks off, raft begins it anew, from the first byte: the store
-has changed by then.
+The sender writes the Raft snapshot message, the data chunks, then the length and checksum.  The receiver
+acknowledges once the snapshot is durable.  Raft restarts an interrupted transfer from the beginning, because
+the database has changed in the meantime.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from twistedetcd.raft.types import Message
 from twistedetcd.wire import decode_message, encode_message
 
 PIECE_BYTES = 64 * 1024
-"""The least length of a piece, put together from chunks and sent in one reactor turn."""
+"""Snapshot data is batched into frames of at least this size, one per reactor iteration."""
 PIECE_SECONDS = 0.01
-"""The longest time spent on putting it together; then a shorter one is sent."""
+"""Time budget for filling a snapshot frame, after which a shorter one is sent."""
 FINISH_SECONDS_MAX = 900.0
-"""How long the receiver may take to read the whole image before it answers; it answers pings meanwhile."""
+"""Time allowed for the receiver to load and acknowledge a snapshot; it must still reply to pings."""
 
 _END = struct.Struct(">QI")
 _log = Logger()
@@ -40,17 +40,17 @@ _log = Logger()
 
 class OutgoingImage(Owner):
     """
-    An image that is sent.
+    The sending side of a database snapshot transfer.
 
     Args:
-        clock: For turns of the reactor.
+        clock: Schedules writes and timeouts.
         endpoint: The peer's endpoint.
         ours: This member's `Hello`.
-        limits: Those of the connection.
-        message: Announces it.
-        image: The store.
-        greet: As `twistedetcd.peers.connection.Owner.greet`.
-        over: Called once with this, whether the image arrived, and, if it did not, why.
+        limits: The frame size limit and read timeout.
+        message: The Raft snapshot message.
+        image: The database snapshot.
+        greet: Validates the peer's handshake; see `twistedetcd.peers.connection.Owner.greet`.
+        over: Called once with this transfer, whether it succeeded, and the reason if it failed.
     """
 
     def __init__(
@@ -69,7 +69,7 @@ class OutgoingImage(Owner):
         self._message = message
         self._image = image
         self._greet = greet
-        self._over: Callable[[OutgoingImage, bool, str], None] | None = over
+        self._on_done: Callable[[OutgoingImage, bool, str], None] | None = over
         self._chunks: Iterator[bytes] = iter(())
         self._sent_bytes = self._checksum = 0
         self._next: IDelayedCall | None = None
@@ -80,17 +80,16 @@ class OutgoingImage(Owner):
         self._dialing: Deferred[Any] | None = None
 
     def start(self) -> None:
-        """Dial; the transfer may be over when this returns."""
-        # An endpoint may fail at once.
+        """Connect to the peer.  The endpoint may fail synchronously, which ends the transfer."""
         self._dialing = dialing = self._endpoint.connect(self._factory)
-        dialing.addCallbacks(self._made, self._not_made)
+        dialing.addCallbacks(self._connected, self._connect_failed)
 
-    def _made(self, _: object) -> None:
+    def _connected(self, _: object) -> None:
         self._dialing = None
-        if self._over is None:
-            self._connection.hang_up(Refused("stopped", "not needed any more"))
+        if self._on_done is None:
+            self._connection.hang_up(Refused("stopped", "connection is no longer needed"))
 
-    def _not_made(self, failure: Failure) -> None:
+    def _connect_failed(self, failure: Failure) -> None:
         self._dialing = None
         self.end(False, failure.getErrorMessage())
 
@@ -104,17 +103,17 @@ class OutgoingImage(Owner):
         except (EtcdError, MemberError, OSError) as error:
             self.end(False, str(error))
         else:
-            self._go_on()
+            self._schedule_send()
 
     def ready(self, connection: PeerConnection) -> None:
-        self._go_on()
+        self._schedule_send()
 
-    def _go_on(self) -> None:
-        if self._next is None and self._over is not None:
+    def _schedule_send(self) -> None:
+        if self._next is None and self._on_done is not None:
             self._next = self._clock.callLater(0, self._send)
 
     def _send(self) -> None:
-        """Send what one turn allows, if the connection takes it."""
+        """Send the next frame of snapshot data, unless the connection is applying backpressure."""
         self._next = None
         if self._connection.blocked:
             return
@@ -123,7 +122,7 @@ class OutgoingImage(Owner):
             try:
                 part = next(self._chunks, None)
             except (EtcdError, MemberError, OSError) as error:
-                self.end(False, f"it cannot be read: {error}", in_order=True)
+                self.end(False, f"cannot read the database snapshot: {error}", in_order=True)
                 return
             if part is None:
                 break
@@ -137,13 +136,13 @@ class OutgoingImage(Owner):
             self._connection.send([frame(Kind.PIECE, *parts)])
         if part is None:
             self._connection.send([frame(Kind.IMAGE_END, _END.pack(self._sent_bytes, self._checksum))])
-            self._next = self._clock.callLater(FINISH_SECONDS_MAX, self._not_finished)
+            self._next = self._clock.callLater(FINISH_SECONDS_MAX, self._ack_timed_out)
         else:
-            self._go_on()
+            self._schedule_send()
 
-    def _not_finished(self) -> None:
+    def _ack_timed_out(self) -> None:
         self._next = None
-        self.end(False, f"it was not taken within {FINISH_SECONDS_MAX:g} s")
+        self.end(False, f"peer did not acknowledge the snapshot within {FINISH_SECONDS_MAX:g} s")
 
     def taken(self, connection: PeerConnection, kind: Kind, body: bytes) -> None:
         if kind is Kind.TAKEN:
@@ -151,14 +150,14 @@ class OutgoingImage(Owner):
         elif kind is Kind.NOT_TAKEN:
             self.end(False, body.decode(errors="replace"))
         else:
-            raise FrameError(f"a frame of kind {kind.name}, while an image is on its way")
+            raise FrameError(f"unexpected {kind.name} frame while sending a snapshot")
 
     def lost(self, connection: PeerConnection, why: Refused | Failure) -> None:
         self.end(False, why.text if isinstance(why, Refused) else why.getErrorMessage())
 
     def end(self, delivered: bool, why: str, in_order: bool = False) -> None:
-        """End the transfer; a second call does nothing.  ``in_order``: after what was written is sent."""
-        over, self._over = self._over, None
+        """End the transfer (idempotent).  With ``in_order``, flush written data before closing."""
+        over, self._on_done = self._on_done, None
         if over is None:
             return
         if self._next is not None:
@@ -167,7 +166,7 @@ class OutgoingImage(Owner):
         if self._dialing is not None:
             self._dialing.cancel()
         elif not self._connection.over:
-            self._connection.hang_up(Refused("stopped", why or "it is over"), in_order)
+            self._connection.hang_up(Refused("stopped", why or "snapshot transfer finished"), in_order)
         self._image.close()
         over(self, delivered, why)
 
@@ -178,13 +177,13 @@ class OutgoingImage(Owner):
 
 class IncomingImage(Owner):
     """
-    An image that is received.
+    The receiving side of a database snapshot transfer.
 
     Args:
-        receiver: Takes the image.
-        member: The member that sends it.
-        complaints: Refusals that were logged.
-        over: Called when its connection is gone.
+        receiver: Stores the snapshot.
+        member: The sender's member ID.
+        complaints: Suppresses duplicate log messages.
+        over: Called with this transfer when its connection closes.
     """
 
     def __init__(
@@ -197,28 +196,28 @@ class IncomingImage(Owner):
         self._complaints = complaints
         self.member = member
         self._receiver = receiver
-        self._gone = over
+        self._on_closed = over
         self._sink: IImageSink | None = None
         self._connection: PeerConnection | None = None
         self._bytes = self._checksum = 0
         self._finishing = False
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> Hello | None:
-        raise AssertionError("it was greeted before it came here")
+        raise AssertionError("the transport has already completed the handshake")
 
     def opened(self, connection: PeerConnection) -> None:
         self._connection = connection
 
     def taken(self, connection: PeerConnection, kind: Kind, body: bytes) -> None:
         if self._finishing or kind is Kind.PING:
-            return  # what was on its way before our answer arrived
+            return  # ignore frames that were in flight when we replied
         if kind is Kind.IMAGE and self._sink is None:
             try:
                 self._sink = self._receiver.receive_snapshot(_message(body))
             except (EtcdError, MemberError, OSError) as error:
-                self._not_taken(str(error))
+                self._reject(str(error))
         elif self._sink is None or kind not in (Kind.PIECE, Kind.IMAGE_END):
-            raise FrameError(f"a frame of kind {kind.name}, where an image is to come")
+            raise FrameError(f"unexpected {kind.name} frame while receiving a snapshot")
         elif kind is Kind.PIECE:
             self._piece(self._sink, body)
         else:
@@ -230,33 +229,33 @@ class IncomingImage(Owner):
         try:
             sink.write(body)
         except (MemberError, OSError) as error:
-            self._sink = None  # the error has ended it
-            self._not_taken(str(error))
+            self._sink = None  # a failed write aborts the sink
+            self._reject(str(error))
 
     def _end(self, sink: IImageSink, body: bytes) -> None:
         if len(body) != _END.size or _END.unpack(body) != (self._bytes, self._checksum):
-            raise FrameError("an image that is not what was sent: its length or checksum is another one")
+            raise FrameError("received snapshot is corrupt: length or checksum mismatch")
         self._finishing = True
         self._sink = None
         maybeDeferred(sink.finish).addCallbacks(self._finished, self._failed)
 
     def _finished(self, _: None) -> None:
-        self._answer(frame(Kind.TAKEN))
+        self._reply(frame(Kind.TAKEN))
 
     def _failed(self, failure: Failure) -> None:
         if not failure.check(EtcdError, MemberError, OSError):
-            _log.failure("An image could not be taken in", failure)
-        self._not_taken(failure.getErrorMessage())
+            _log.failure("unexpected error while storing a received database snapshot", failure)
+        self._reject(failure.getErrorMessage())
 
-    def _not_taken(self, why: str) -> None:
+    def _reject(self, why: str) -> None:
         if self._complaints.is_new(f"{self.member:x}", why):
             _log.warn(
-                "A store that member {peer} sends is not taken: {reason}", peer=f"{self.member:x}", reason=why
+                "rejected database snapshot from member {peer}: {reason}", peer=f"{self.member:x}", reason=why
             )
         self._finishing = True
-        self._answer(frame(Kind.NOT_TAKEN, why.encode()))
+        self._reply(frame(Kind.NOT_TAKEN, why.encode()))
 
-    def _answer(self, data: bytes) -> None:
+    def _reply(self, data: bytes) -> None:
         if self._connection is not None and not self._connection.over:
             self._connection.send([data])
 
@@ -264,10 +263,10 @@ class IncomingImage(Owner):
         sink, self._sink = self._sink, None
         if sink is not None:
             sink.abort()
-        self._gone(self)
+        self._on_closed(self)
 
     def hang_up(self, why: Refused) -> None:
-        """Close the connection; an image that has come completely is still taken in."""
+        """Close the connection.  A fully received snapshot is still processed."""
         if self._connection is not None:
             self._connection.hang_up(why)
 
@@ -276,4 +275,4 @@ def _message(body: bytes) -> Message:
     try:
         return decode_message(body)
     except ValueError as error:
-        raise FrameError(f"a message that cannot be read: {error}") from error
+        raise FrameError(f"cannot decode Raft message: {error}") from error

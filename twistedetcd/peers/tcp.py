@@ -1,4 +1,4 @@
-"""``--peer-transport tcp``: `twistedetcd.peers.transport` on a reactor's sockets."""
+"""The ``--peer-transport tcp`` plugin, which runs `twistedetcd.peers.transport` over real sockets."""
 
 from __future__ import annotations
 
@@ -39,9 +39,9 @@ from twistedetcd.sockets.security import is_new, must_match, peer_options
 from twistedetcd.telling import tell
 
 DIAL_SECONDS = 2.0
-"""The longest time that an attempt to connect may take."""
+"""Connect timeout for one peer address."""
 FRAME_BYTES_MAX = 16 << 20
-"""The longest frame of a peer, unless ``--max-request-bytes`` allows for longer requests."""
+"""Maximum peer frame size, unless ``--max-request-bytes`` requires more."""
 LISTEN_BACKLOG = 128
 
 
@@ -62,7 +62,7 @@ class TCPNetwork:
         self._names = Names(reactor)
         self._tls = peer_options(config)
         self._dialing = ClientTLS(self._tls or TLSOptions(cert_file="", key_file=""))
-        self._began_now = is_new(config)
+        self._first_start = is_new(config)
         self._from = _local_address(config) if "SetMemberLocalAddr=true" in config.feature_gates else None
 
     def listen(self, factory: IProtocolFactory) -> Sequence[IListeningPort]:
@@ -70,20 +70,20 @@ class TCPNetwork:
         Listen on all peer URLs.
 
         Raises:
-            MemberError: It cannot listen on one of them, or files cannot be used; then no port stays open.
+            MemberError: A URL cannot be bound or the TLS files are unusable; no port is left open.
         """
         if self._tls is not None:
             try:
                 self._dialing.load()
             except TLSFileError as error:
                 raise MemberError(str(error)) from error
-        secure = secured(self._reactor, self._matching(factory), self._tls, self._refused)
+        secure = secured(self._reactor, self._verifying_sans(factory), self._tls, self._refused)
         return listen(self._reactor, self._config.peer_addresses, factory, secure, LISTEN_BACKLOG)
 
-    def _matching(self, factory: IProtocolFactory) -> IProtocolFactory:
-        """The same for members that dial from an address that their certificate is for."""
+    def _verifying_sans(self, factory: IProtocolFactory) -> IProtocolFactory:
+        """Wrap ``factory`` to verify each peer's source address against its certificate's SANs."""
         try:
-            is_strict = must_match(self._config, self._began_now)
+            is_strict = must_match(self._config, self._first_start)
         except OSError as error:
             raise MemberError(str(error)) from error
         if self._config.peer_skip_client_san_verification:
@@ -92,7 +92,7 @@ class TCPNetwork:
         return AdmittingFactory(
             factory,
             lambda certificate, host: address_problem(certificate, host, names),
-            self._refused if is_strict else self._doubted,
+            self._refused if is_strict else self._warn_san_mismatch,
             self._reactor,
             is_strict,
         )
@@ -100,10 +100,10 @@ class TCPNetwork:
     def _refused(self, address: str, reason: str) -> None:
         tell(self._log.warn, "rejected connection on peer endpoint", remote_addr=address, error=reason)
 
-    def _doubted(self, address: str, reason: str) -> None:
+    def _warn_san_mismatch(self, address: str, reason: str) -> None:
         self._log.warn(
-            "accepted connection on peer endpoint from {remote_addr}, as before: {error}; "
-            "--peer-skip-client-san-verification=false will reject it, and true ends this warning",
+            "accepted connection on peer endpoint from {remote_addr} despite a failed SAN check: {error}; "
+            "set --peer-skip-client-san-verification=false to reject it, or true to skip the check",
             remote_addr=address,
             error=reason,
         )
@@ -123,7 +123,7 @@ class TCPNetwork:
         """
         Return the endpoint of a host, without TLS.
 
-        An address is dialed directly: Twisted's search takes 0.3 s more to report a refused connection.
+        IP addresses bypass ``HostnameEndpoint``, which takes 0.3 s longer to report a refused connection.
         """
         if isIPAddress(host) or isIPv6Address(host):
             kind = TCP6ClientEndpoint if ":" in host else TCP4ClientEndpoint
@@ -133,7 +133,7 @@ class TCPNetwork:
 
 
 def _local_address(config: Config) -> str | None:
-    """The first address that other members are told, unless it is one that only this machine can use."""
+    """Return the first advertised peer IP address that is neither loopback nor a wildcard."""
     for url in config.initial_advertise_peer_urls:
         host = urlsplit(url).hostname or ""
         if isIPAddress(host) or isIPv6Address(host):
@@ -148,13 +148,13 @@ class SecureEndpoint:
     """
     Adds TLS to the connections of another endpoint.
 
-    As `twisted.internet.endpoints.wrapClientTLS`, which in older Twisted delays small writes by the clock of
-    the global reactor.
+    This replaces `twisted.internet.endpoints.wrapClientTLS`, which in older Twisted versions schedules
+    small writes on the global reactor.
 
     Args:
-        creator: Makes the TLS connections.
-        plain: The other endpoint.
-        clock: Times small writes.
+        creator: Creates the TLS connections.
+        plain: The wrapped endpoint.
+        clock: Schedules buffered small writes.
     """
 
     def __init__(
@@ -174,10 +174,10 @@ class SecureEndpoint:
 
 @implementer(IPlugin, IPeerTransportFactory)
 class TCPPeersFactory:
-    """``--peer-transport tcp``."""
+    """The plugin factory for ``--peer-transport tcp``."""
 
     name = "tcp"
-    help = "TCP, secured by TLS where a URL is https."
+    help = "Connect to peers over TCP, with TLS for https URLs."
     options: ClassVar[dict[str, PluginOption]] = {}
 
     def open(self, config: Any, reactor: Any, **options: Any) -> PeerTransport:
@@ -190,6 +190,6 @@ class TCPPeersFactory:
             ETCD_VERSION,
             max(FRAME_BYTES_MAX, 4 * config.max_request_bytes),
             GivingWay(),
-            # Each end hears of what the other has taken, so one limit covers both ways.
+            # Write progress also counts as activity, so one timeout covers both directions.
             max(SILENCE_SECONDS, min(config.raft_read_timeout_seconds, config.raft_write_timeout_seconds)),
         )

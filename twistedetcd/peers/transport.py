@@ -1,12 +1,12 @@
 """
 The peer transport: all connections between this member and the others.
 
-This member dials two connections to each peer and holds them: one for heartbeats, votes and questions, the
-other for all else, so that no append holds a heartbeat up.  An image of a store gets a third one.  While
-this member cannot dial a peer, or does not know its URL yet, it sends on the connections that the peer
-dialed: a firewall or a certificate may let only one of two members reach the other.
+A member keeps two outbound connections to each peer: one for heartbeats, votes and peer RPCs, and one for
+everything else, so that appends never delay heartbeats.  A database snapshot uses a third.  While a member
+cannot dial a peer, or does not know its URL yet, it sends on that peer's inbound connections: a firewall or
+a certificate may allow dialing in only one direction.
 
-A peer counts as connected while there is a way to it for both kinds of messages.
+A peer is active while both classes of traffic have a connection, inbound or outbound.
 """
 
 from __future__ import annotations
@@ -57,46 +57,46 @@ from twistedetcd.telling import place_of, tell
 from twistedetcd.wire import decode_message, encode_entry_fields, encode_message
 
 REMOVED = "removed"
-"""The word of a refusal because the other end is no member any more."""
+"""The reason code for rejecting a member that was removed from the cluster."""
 EARLIER_SECONDS = 1.0
-"""How long a connection may stay after the same peer has opened another in its place."""
+"""Grace period before closing an inbound connection that the peer has replaced."""
 _USUAL = frozenset({"again", "stopped", "silence", BROKEN})
-"""Words of refusals that are normal, and not logged."""
+"""Reason codes of ordinary disconnects, which are not logged as rejected connections."""
 _STOPPED = Refused("stopped", "this member stops")
 
 
 class Network(Protocol):
-    """What a transport dials and listens with."""
+    """The network operations that the peer transport needs: listening and dialing."""
 
     def listen(self, factory: IProtocolFactory) -> Sequence[IListeningPort]:
         """
         Listen on all peer URLs of this member.
 
         Raises:
-            MemberError: It cannot listen.
+            MemberError: A peer URL cannot be bound.
         """
 
     def endpoint(self, url: str) -> IStreamClientEndpoint:
-        """Return the endpoint of a peer URL; an attempt to connect must end by itself."""
+        """Return the client endpoint for a peer URL.  It must enforce its own connect timeout."""
 
 
 @implementer(IPeerTransport, IHTTPCarrier, IPeerObservatory)
 class PeerTransport(Owner):
     """
-    The transport of one member.
+    Carries Raft messages, peer RPCs and snapshots between this member and its peers.
 
     Args:
-        clock: For everything that takes time.
-        network: What it dials and listens with.
-        jitter: A `random.random`.
-        server: The version of this server, for others' logs.
-        frame_bytes_max: The longest frame that is taken.
-        give_way: Called after an acknowledgement was sent, to let the leader's process run; only for a
-            network that sends what is written at once.
-        silence_seconds: After how long without a word from a member its connection is given up.
+        clock: Schedules all timers.
+        network: Provides listening ports and client endpoints.
+        jitter: Returns a number in [0, 1), like `random.random`.
+        server: This server's version, sent in the handshake.
+        frame_bytes_max: The maximum size of a received frame.
+        give_way: Called after acknowledging an append, to yield the CPU to the leader's process.  Useful
+            only if the network writes without buffering.
+        silence_seconds: The read timeout of each connection.
 
     Attributes:
-        http: Builds the protocols for HTTP/1.1 on peer URLs; set before `start`, if at all.
+        http: An optional factory for HTTP/1.1 connections on peer URLs; set it before `start`.
     """
 
     _log = Logger()
@@ -121,7 +121,7 @@ class PeerTransport(Owner):
         self._complaints = Complaints(clock)
         self._receiver: IRaftReceiver | None = None
         self._peers: dict[int, Peer] = {}
-        self._known: dict[int, tuple[str, ...]] = {}  # before it is started
+        self._known: dict[int, tuple[str, ...]] = {}  # peers added before `start`
         self._removed: set[int] = set()
         self._accepted: dict[tuple[int, Lane], PeerConnection] = {}
         self._outgoing: dict[int, OutgoingImage] = {}
@@ -137,7 +137,7 @@ class PeerTransport(Owner):
         See `IPeerTransport.start`.
 
         Raises:
-            MemberError: It cannot listen.
+            MemberError: A peer URL cannot be bound.
         """
         self._receiver = receiver
         self._questions = Questions(self._clock, receiver)
@@ -160,7 +160,7 @@ class PeerTransport(Owner):
         for image in outgoing:
             image.end(False, _STOPPED.text)
         self._questions.stop()
-        assert self._port is not None, "it was started"
+        assert self._port is not None, "not started"
         ports, self._ports = self._ports, ()
         left: list[Deferred[Any]] = [maybeDeferred(port.stopListening) for port in ports]
         left += [self._port.end(), *(image.when_lost() for image in outgoing)]
@@ -205,7 +205,7 @@ class PeerTransport(Owner):
         peer = self._peers.pop(member, None)
         if peer is not None:
             peer.stop()
-        why = Refused("stopped", "it is no peer any more")
+        why = Refused("stopped", "peer was removed")
         if member in self._outgoing:
             self._outgoing[member].end(False, why.text)
         if member in self._incoming:
@@ -230,11 +230,11 @@ class PeerTransport(Owner):
         encoded: dict[tuple[int, int, int], list[bytes]] = {}
         acknowledges = False
         for message in messages:
-            assert message.type is not MessageType.SNAP, "a snapshot goes with its image"
+            assert message.type is not MessageType.SNAP, "snapshots must use send_snapshot"
             lane = Lane.URGENT if message.type in URGENT else Lane.BULK
             fields = None
             if message.type is MessageType.APP and message.entries:
-                # Logs that agree on an entry agree on all before it: these are encoded once for all peers.
+                # By log matching, the last entry identifies the batch, so encode it once for all peers.
                 last = message.entries[-1]
                 run = message.index, last.index, last.term
                 fields = encoded.get(run)
@@ -266,7 +266,7 @@ class PeerTransport(Owner):
             self._receiver.unreachable(member)
 
     def _call_later(self, function: Callable[..., None], *arguments: Any, seconds: float = 0.0) -> None:
-        """Call a function in a later turn: a receiver is never called from within its own call."""
+        """Schedule a call for a later reactor iteration, so that the receiver is never re-entered."""
 
         def call() -> None:
             self._later.discard(later)
@@ -311,13 +311,13 @@ class PeerTransport(Owner):
         if self._receiver is not None:
             if not delivered and self._complaints.is_new(f"{outgoing.member:x}", f"image: {why}"):
                 self._log.warn(
-                    "A snapshot did not reach member {peer}: {reason}",
+                    "failed to send database snapshot to member {peer}: {reason}",
                     peer=f"{outgoing.member:x}",
                     reason=why,
                 )
             self._call_later(self._receiver.snapshot_sent, outgoing.member, delivered)
 
-    # Greetings.
+    # Handshakes.
 
     def _hello(self, to: int, lane: Lane) -> Hello:
         assert self._receiver is not None, "not started"
@@ -325,10 +325,10 @@ class PeerTransport(Owner):
 
     def check_greeting(self, connection: PeerConnection, theirs: Hello) -> None:
         """
-        Check that a `Hello` fits this member.
+        Validate the cluster and member IDs in a peer's handshake.
 
         Raises:
-            Refused: It is for another cluster or member, or claims this member's own id.
+            Refused: The handshake is for another cluster or member, or claims this member's own ID.
         """
         if self._receiver is None:
             raise _STOPPED
@@ -341,14 +341,14 @@ class PeerTransport(Owner):
             raise Refused("member", f"it says that it is {ours[1]:x} itself")
 
     def accepted(self) -> PeerConnection:
-        """Return the protocol for a dialed connection; see `twistedetcd.peers.port.PortOwner`."""
+        """Return the protocol for an inbound connection; see `twistedetcd.peers.port.PortOwner`."""
         return PeerConnection(self, self._clock, self._limits)
 
-    # Called by connections that were accepted; see `twistedetcd.peers.connection.Owner`.
+    # Callbacks of inbound connections; see `twistedetcd.peers.connection.Owner`.
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> Hello:
         self.check_greeting(connection, theirs)
-        assert self._receiver is not None, "just checked"
+        assert self._receiver is not None, "not started"
         try:
             self._receiver.admit(theirs.sender)
         except MemberRemovedError as error:
@@ -357,42 +357,43 @@ class PeerTransport(Owner):
 
     def opened(self, connection: PeerConnection) -> None:
         theirs = connection.theirs
-        assert theirs is not None and self._receiver is not None, "greeted"
+        assert theirs is not None and self._receiver is not None, "handshake is not complete"
         member, lane = theirs.sender, theirs.lane
         if lane is Lane.IMAGE:
             before = self._incoming.get(member)
             if before is not None:
-                before.hang_up(Refused("again", "the peer begins anew"))
-            connection.owner = incoming = IncomingImage(self._receiver, member, self._complaints, self._came)
+                before.hang_up(Refused("again", "peer restarted the snapshot transfer"))
+            connection.owner = incoming = IncomingImage(
+                self._receiver, member, self._complaints, self._incoming_closed
+            )
             incoming.opened(connection)
             self._incoming[member] = incoming
             return
         earlier = self._accepted.get((member, lane))
         self._accepted[member, lane] = connection
         if earlier is not None:
-            # A peer that has dialed another URL ends the earlier connection itself, and misses nothing in
-            # between.
-            why = Refused("again", "the peer has dialed anew")
+            # A peer that switches URLs closes the old connection itself; the grace period avoids losing data.
+            why = Refused("again", "peer opened a new connection")
             self._call_later(earlier.hang_up, why, seconds=EARLIER_SECONDS)
         peer = self._peers.get(member)
         if peer is not None:
             if earlier is not None and peer.has_twin(self._clock.seconds()):
-                self._tell_of_twin(member, connection)
+                self._log_duplicate_member(member, connection)
             self._established(peer)
             for line in peer.all_lines:
-                line.dial()  # the peer is up: do not wait longer
+                line.dial()  # the peer is up: skip the backoff
 
-    def _tell_of_twin(self, member: int, connection: PeerConnection) -> None:
+    def _log_duplicate_member(self, member: int, connection: PeerConnection) -> None:
         number = f"{member:x}"
         if self._complaints.is_new(number, "twin"):
             tell(
                 self._log.warn,
-                "two processes are the same member: was a copy of its data directory started?",
+                "two processes use the same member ID; check for a running copy of its data directory",
                 remote_peer_id=number,
                 remote_addr=place_of(connection.transport.getPeer()),
             )
 
-    def _came(self, incoming: IncomingImage) -> None:
+    def _incoming_closed(self, incoming: IncomingImage) -> None:
         if self._incoming.get(incoming.member) is incoming:
             del self._incoming[incoming.member]
 
@@ -404,7 +405,7 @@ class PeerTransport(Owner):
             try:
                 receiver.receive(decode_message(body))
             except ValueError as error:
-                raise FrameError(f"a message that cannot be read: {error}") from error
+                raise FrameError(f"cannot decode Raft message: {error}") from error
             except MemberRemovedError:
                 connection.send([frame(Kind.REMOVED)])
         elif kind in (Kind.ASK, Kind.ANSWER, Kind.NO_ANSWER):
@@ -414,11 +415,11 @@ class PeerTransport(Owner):
         elif kind is Kind.REMOVED:
             receiver.removed()
         else:
-            raise FrameError(f"a frame of kind {kind.name}, which has no place here")
+            raise FrameError(f"unexpected {kind.name} frame on a Raft connection")
 
     def _check(self, connection: PeerConnection, receiver: IRaftReceiver) -> None:
-        """Tell a peer if it was removed since its greeting."""
-        assert connection.theirs is not None, "it said who it is"
+        """Notify a peer if it has been removed from the cluster since its handshake."""
+        assert connection.theirs is not None, "handshake is not complete"
         try:
             receiver.admit(connection.theirs.sender)
         except MemberRemovedError:
@@ -427,7 +428,7 @@ class PeerTransport(Owner):
     def heard(self, connection: PeerConnection, received_bytes: int) -> None:
         if self._receiver is not None:
             self._receiver.received()
-        assert connection.theirs is not None, "it said who it is"
+        assert connection.theirs is not None, "handshake is not complete"
         peer = self._peers.get(connection.theirs.sender)
         if peer is not None:
             peer.heard(received_bytes)
@@ -440,7 +441,7 @@ class PeerTransport(Owner):
             if peer is not None:
                 self._disconnected(peer, why)
                 if not peer.lines[theirs.lane].connected:
-                    self._lost(peer)  # it was the way to the peer
+                    self._lost(peer)  # outgoing messages were using this connection
                     if theirs.lane is Lane.URGENT:
                         self._questions.lost(theirs.sender)
         if isinstance(why, Refused) and why.word not in _USUAL and self._port is not None:
@@ -450,7 +451,7 @@ class PeerTransport(Owner):
         """Update a peer after a connection with it was opened."""
         number = f"{peer.member:x}"
         tell(self._log.info, "established TCP streaming connection with remote peer", remote_peer_id=number)
-        if self._look(peer):
+        if self._update_active(peer):
             tell(self._log.info, "peer became active", peer_id=number)
 
     def _disconnected(self, peer: Peer, why: Refused | Failure) -> None:
@@ -464,7 +465,7 @@ class PeerTransport(Owner):
             remote_peer_id=number,
             error=error,
         )
-        if self._look(peer):
+        if self._update_active(peer):
             tell(
                 self._log.warn,
                 "peer became inactive (message send to peer failed)",
@@ -472,17 +473,17 @@ class PeerTransport(Owner):
                 error=error,
             )
 
-    def _look(self, peer: Peer) -> bool:
-        """Whether a peer is connected now and was not before, or the other way round."""
+    def _update_active(self, peer: Peer) -> bool:
+        """Refresh whether a peer is active; return whether that changed."""
         accepted = [(peer.member, lane) in self._accepted for lane in (Lane.URGENT, Lane.BULK)]
         return peer.look(self._clock.seconds(), accepted)
 
-    # Called by the lines, through `_Dialed`.
+    # Callbacks of outbound connections, through `_Dialed`.
 
     def line_lost(
         self, member: int, line: Line, why: Refused | Failure, was_open: bool, dropped: bool
     ) -> None:
-        """Handle a line that is lost or could not be made."""
+        """Handle a lost outbound connection or a failed connection attempt."""
         peer = self._peers.get(member)
         if peer is None or self._receiver is None:
             return
@@ -495,7 +496,7 @@ class PeerTransport(Owner):
         text = _text(why)
         if self._complaints.is_new(f"{member:x}", text):
             self._log.warn(
-                "Member {peer} is not reached at {url}: {reason}",
+                "cannot reach member {peer} at {url}: {reason}",
                 peer=f"{member:x}",
                 url=line.url,
                 reason=text,
@@ -506,16 +507,16 @@ class PeerTransport(Owner):
             self._questions.lost(member)
 
     def line_made(self, member: int, line: Line) -> None:
-        """Handle a line that is connected."""
+        """Handle an outbound connection that has completed its handshake."""
         peer = self._peers.get(member)
         if peer is not None:
             peer.connected(line)
             self._established(peer)
         if self._complaints.forget(f"{member:x}"):
-            self._log.info("Member {peer} is reached", peer=f"{member:x}")
+            self._log.info("member {peer} is reachable again", peer=f"{member:x}")
 
     def measured(self, member: int, seconds: float) -> None:
-        """Count a round trip to a peer."""
+        """Record a round-trip time to a peer."""
         peer = self._peers.get(member)
         if peer is not None:
             peer.measured(seconds)
@@ -526,7 +527,7 @@ def _text(why: Refused | Failure) -> str:
 
 
 class _Dialed:
-    """The owner of the lines to one peer; see `twistedetcd.peers.dialing.LineOwner`."""
+    """Forwards the events of one peer's outbound connections to the transport."""
 
     def __init__(self, transport: PeerTransport, member: int) -> None:
         self._transport = transport
@@ -535,7 +536,7 @@ class _Dialed:
     def greet(self, connection: PeerConnection, theirs: Hello) -> None:
         self._transport.check_greeting(connection, theirs)
         if theirs.sender != self._member:
-            raise Refused("member", f"member {self._member:x} was wanted, and it is {theirs.sender:x}")
+            raise Refused("member", f"member ID mismatch: expected {self._member:x}, got {theirs.sender:x}")
 
     def taken(self, connection: PeerConnection, kind: Kind, body: bytes) -> None:
         self._transport.taken(connection, kind, body)

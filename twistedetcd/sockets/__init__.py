@@ -1,7 +1,6 @@
 """
-sockets: ports for clients and for other members, and the TLS options that the flags ask for.
+Listening ports for clients and peers (``listening``), and their TLS configuration (``security``).
 
-Yours to change: how a refusal is worded; how long a certificate made here lasts.
-With care: where certificates lie; an etcd that is started on this directory takes them.
-Never: the protocol spoken on a port.
+Self-signed certificates are stored where etcd expects them, so that etcd can reuse them from the same data
+directory.  This package does not know which protocol a port serves.
 """

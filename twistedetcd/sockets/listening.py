@@ -1,4 +1,4 @@
-"""Ports for clients and for other members, with TLS where a URL has it."""
+"""Opens the client and peer listening ports, with TLS for the URLs that require it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from twistedetcd.protocols.handshakes import SecureFactory
 from twistedetcd.protocols.tls import ServerTLS, TLSFileError, TLSOptions
 
 SOCKET_MODE = 0o755
-"""That of a Unix socket: only its owner may connect, as to etcd's under the usual umask."""
+"""File mode of Unix sockets: only the owner may connect, as with etcd under the usual umask."""
 
 _OF_THE_OTHER_FAMILY = {"0.0.0.0": "::", "::": "0.0.0.0"}
 
@@ -30,19 +30,19 @@ def secured(
     refused: Callable[[str, str], None],
 ) -> IProtocolFactory | None:
     """
-    Put TLS before a factory.
+    Wrap a protocol factory in TLS.
 
     Args:
-        reactor: The clock for remembering refusals.
+        reactor: The clock used to rate-limit reports of rejected connections.
         factory: Serves the decrypted connections.
-        options: The options of TLS; ``None``, or options without a certificate, for no TLS.
-        refused: As for `SecureFactory`.
+        options: The TLS options, if any.
+        refused: Called with the address and reason of a rejected connection; see `SecureFactory`.
 
     Returns:
-        The factory to listen with, or ``None``.
+        The TLS factory, or ``None`` if no certificate is configured.
 
     Raises:
-        MemberError: The files for TLS cannot be used.
+        MemberError: The TLS files cannot be loaded.
     """
     if options is None or not options.cert_file:
         return None
@@ -67,18 +67,18 @@ def listen(
 
     Args:
         reactor: Opens the ports.
-        addresses: Where to listen; localhost is 127.0.0.1, and either of 0.0.0.0 and :: is every address of
-            the machine, as with etcd.
-        factory: For addresses without TLS.
-        secure: For addresses with TLS, as `secured` returns it.
-        backlog: How many connections may wait to be accepted.
-        is_shared: Whether other processes may listen there, too, if they agree.
+        addresses: Where to listen.  As in etcd, localhost means 127.0.0.1, and both 0.0.0.0 and :: mean
+            all IPv4 and IPv6 interfaces.
+        factory: Serves plaintext addresses.
+        secure: Serves TLS addresses; see `secured`.
+        backlog: The length of the accept queue.
+        is_shared: Whether to set ``SO_REUSEPORT``.
 
     Returns:
-        The ports; two for an address that stands for IPv4 and IPv6.
+        The ports; two for a dual-stack address.
 
     Raises:
-        MemberError: It is not possible on one of them; then no port stays open.
+        MemberError: An address cannot be bound; no port is left open.
     """
     ports: list[IListeningPort] = []
     for address in addresses:
@@ -100,7 +100,7 @@ def listen(
                 else:
                     opened = reactor.listenTCP(port, serving, backlog, interface)
                     ports.append(opened)
-                    number = opened.getHost().port  # for 0 the system has chosen one
+                    number = opened.getHost().port  # the kernel's choice, for port 0
         except (CannotListenError, OSError) as error:
             for other in ports:
                 other.stopListening()
@@ -110,7 +110,7 @@ def listen(
 
 
 def _clear(path: str) -> None:
-    """Remove a Unix socket that a process which was killed has left behind."""
+    """Remove a stale Unix socket left by a killed process."""
     try:
         if not stat.S_ISSOCK(os.stat(path).st_mode):
             return
@@ -135,9 +135,9 @@ def _share(reactor: Any, interface: str, port: int, factory: IProtocolFactory | 
 
 def _interfaces(host: str, port: int, addresses: Sequence[Address]) -> list[str]:
     """
-    The interfaces that a host stands for.
+    Return the interface addresses to bind for a host.
 
-    0.0.0.0 is all of IPv6, too, unless ``addresses`` say which IPv6 addresses the port is for; likewise ::.
+    A wildcard covers both IP families, unless ``addresses`` lists the other family for the same port.
     """
     if host not in _OF_THE_OTHER_FAMILY:
         return ["127.0.0.1" if host == "localhost" else host]
@@ -150,13 +150,13 @@ def _listen_by_ipv6(
     reactor: Any, port: int, factory: IProtocolFactory | None, backlog: int
 ) -> list[IListeningPort]:
     """
-    Listen on all IPv6 addresses and no others: IPv4 clients are known by their IPv4 addresses.
+    Listen on the IPv6 wildcard in IPv6-only mode, so that IPv4 clients do not get IPv4-mapped addresses.
 
     Returns:
-        The port; none on a machine without IPv6.
+        A list with the port, or an empty list on a machine without IPv6.
 
     Raises:
-        OSError: It is not possible.
+        OSError: The port cannot be bound.
     """
     try:
         listening = socket.create_server(("::", port), family=socket.AF_INET6, backlog=backlog)
@@ -164,6 +164,6 @@ def _listen_by_ipv6(
         if error.errno in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
             return []
         raise
-    with listening:  # the reactor has its own descriptor of it
+    with listening:  # the reactor duplicates the file descriptor
         listening.setblocking(False)
         return [reactor.adoptStreamPort(listening.fileno(), socket.AF_INET6, factory)]

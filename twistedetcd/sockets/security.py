@@ -1,4 +1,4 @@
-"""Makes the TLS options that a member's flags ask for, and the certificates that it signs itself."""
+"""Builds TLS options from a member's flags, and generates self-signed certificates."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ from twistedetcd.protocols.certificates import TLSFileError, read_certificates, 
 from twistedetcd.protocols.tls import TLSOptions
 
 YEAR_DAYS = 365
-LAST_DAY = datetime.max  # the latest that a certificate can be valid
+LAST_DAY = datetime.max  # the latest possible certificate expiry
 PROTOCOLS = (b"h2", b"http/1.1")
-"""The protocols of a client port; all that it serves is there in both, but gRPC, which is in HTTP/2 alone."""
+"""The ALPN protocols of a client port.  gRPC requires HTTP/2; everything else is served over both."""
 
 ADDRESSES_CHECKED = "peer-addresses-checked"
-"""The file in ``member`` of those that have begun with `must_match`."""
+"""A marker file in the ``member`` directory that makes peer SAN verification the default."""
 
 _log = Logger()
 
 
 def client_options(config: Config) -> TLSOptions | None:
-    """The options for serving clients; ``None`` if no listening URL for them has TLS."""
+    """Return the TLS options for serving clients, or ``None`` if no client listener uses TLS."""
     if not any(
         listening.tls
         for listening in (*config.client_addresses, *config.http_addresses, *config.metrics_addresses)
@@ -39,7 +39,7 @@ def client_options(config: Config) -> TLSOptions | None:
         return None
     cert_file, key_file = config.cert_file, config.key_file
     if not cert_file:
-        cert_file, key_file = _made_files(config, "client")
+        cert_file, key_file = _self_signed_paths(config, "client")
     return TLSOptions(
         cert_file=cert_file,
         key_file=key_file,
@@ -58,16 +58,16 @@ def client_options(config: Config) -> TLSOptions | None:
 
 def peer_options(config: Config) -> TLSOptions | None:
     """
-    The options for connections from and to other members; ``None`` if no flag sets any.
+    Return the TLS options for inbound and outbound peer connections, or ``None`` if no flag sets any.
 
-    They may be without a certificate, but then no listening URL for members has TLS.
+    The options may lack a certificate, in which case no peer listener uses TLS.
     """
-    is_made = config.peer_auto_tls and not config.peer_cert_file
-    if not (is_made or config.peer_cert_file or config.peer_trusted_ca_file):
+    self_signed = config.peer_auto_tls and not config.peer_cert_file
+    if not (self_signed or config.peer_cert_file or config.peer_trusted_ca_file):
         return None
     cert_file, key_file = config.peer_cert_file, config.peer_key_file
-    if is_made:
-        cert_file, key_file = _made_files(config, "peer")
+    if self_signed:
+        cert_file, key_file = _self_signed_paths(config, "peer")
     return TLSOptions(
         cert_file=cert_file,
         key_file=key_file,
@@ -81,7 +81,7 @@ def peer_options(config: Config) -> TLSOptions | None:
         min_version=config.tls_min_version,
         max_version=config.tls_max_version,
         cipher_suites=_suites(config),
-        skip_verify=is_made,
+        skip_verify=self_signed,
     )
 
 
@@ -89,29 +89,30 @@ def _suites(config: Config) -> tuple[str, ...]:
     return tuple(filter(None, (CIPHER_SUITES[suite] for suite in config.cipher_suites)))
 
 
-def _made_files(config: Config, role: str) -> tuple[str, str]:
-    """The paths of a certificate made here, and of its key."""
+def _self_signed_paths(config: Config, role: str) -> tuple[str, str]:
+    """Return the paths of the self-signed certificate and its key."""
     directory = os.path.abspath(os.path.join(config.data_dir, "fixtures", role))
     return os.path.join(directory, "cert.pem"), os.path.join(directory, "key.pem")
 
 
 def is_new(config: Config) -> bool:
-    """Whether a member has no log yet."""
+    """Return whether the member has no WAL directory yet."""
     return not os.path.exists(config.wal_dir or os.path.join(config.data_dir, "member", "wal"))
 
 
 def must_match(config: Config, began_now: bool) -> bool:
     """
-    Whether members must dial from an address that their certificate is for, or are only warned of.
+    Return whether to reject, rather than just log, peers whose address is not in their certificate's SANs.
 
-    Members that served before there was this rule go on: whoever began with it has a file that says so.
+    Unless the flag is set explicitly, only data directories with a marker file enforce the check.  New
+    members write that file, so clusters that predate the check keep working.
 
     Args:
-        config: The member's.
-        began_now: Whether it was new when this start began; its directories are there now.
+        config: The member's configuration.
+        began_now: Whether this is the member's first start.  Its directories must already exist.
 
     Raises:
-        OSError: The file cannot be written.
+        OSError: The marker file cannot be written.
     """
     path = os.path.join(config.data_dir, "member", ADDRESSES_CHECKED)
     if began_now:
@@ -122,14 +123,14 @@ def must_match(config: Config, began_now: bool) -> bool:
 
 def make_certificates(config: Config, now: datetime) -> None:
     """
-    Make the certificates for ``--auto-tls`` and ``--peer-auto-tls``; usable ones of an earlier start stay.
+    Generate the certificates for ``--auto-tls`` and ``--peer-auto-tls``, keeping any that are still valid.
 
     Args:
-        config: The member's.
-        now: The time, aware of its zone, UTC.
+        config: The member's configuration.
+        now: The current time, as an aware UTC datetime.
 
     Raises:
-        OSError: They cannot be written.
+        OSError: The files cannot be written.
     """
     for role, is_wanted, addresses in (
         (
@@ -139,20 +140,20 @@ def make_certificates(config: Config, now: datetime) -> None:
         ),
         ("peer", config.peer_auto_tls and not config.peer_cert_file, config.peer_addresses),
     ):
-        cert_file, key_file = _made_files(config, role)
+        cert_file, key_file = _self_signed_paths(config, role)
         if is_wanted and not _usable(cert_file, key_file, now):
             os.makedirs(os.path.dirname(cert_file), mode=0o700, exist_ok=True)
             _make(cert_file, key_file, addresses, config.self_signed_cert_validity, now)
 
 
 def _usable(cert_file: str, key_file: str, now: datetime) -> bool:
-    """Whether both files exist and belong together, and the certificate has not expired."""
+    """Return whether the certificate and key exist and match, and the certificate has not expired."""
     if not os.path.exists(cert_file) or not os.path.exists(key_file):
         return False
     try:
         certificate, key = read_certificates(cert_file)[0], read_key(key_file)
     except TLSFileError as error:
-        _log.warn("What was generated earlier is replaced: {error}", error=error)
+        _log.warn("replacing unreadable self-signed certificate: {error}", error=error)
         return False
     return now < certificate.not_valid_after_utc and key.public_key() == certificate.public_key()
 
@@ -172,13 +173,13 @@ def _make(cert_file: str, key_file: str, addresses: Sequence[Address], years: in
         .sign(key, SHA256())
     )
     _log.warn("automatically generate certificates: {file}, valid until {end}", file=cert_file, end=end)
-    # The certificate comes last: after a crash, a key without one is made anew.
+    # Write the certificate last: after a crash, a key without a certificate is regenerated.
     _write(key_file, key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption()))
     _write(cert_file, certificate.public_bytes(Encoding.PEM))
 
 
 def _names(addresses: Sequence[Address]) -> list[x509.GeneralName]:
-    """The hosts that the certificate is for, each once."""
+    """Return the distinct subject alternative names for the listen addresses."""
     return [_name(host) for host in sorted({"localhost" if one.path else one.host for one in addresses})]
 
 
