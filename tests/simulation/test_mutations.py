@@ -93,7 +93,7 @@ class MutationTests(SynchronousTestCase):
 
     def test_right_that_stays(self) -> None:
         """What a user may do is remembered beyond a change."""
-        self.patch(AuthStore, "_tell", lambda auth: [told() for told in auth.on_changed])
+        self.patch(AuthStore, "_notify", lambda auth: [callback() for callback in auth.on_changed])
         self.assert_caught()
 
     def test_quota_that_decides_alone(self) -> None:

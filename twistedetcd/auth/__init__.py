@@ -1,11 +1,9 @@
 """
-auth: users, their roles, and what these may do.
+Replicated auth state: users and roles (``store``), permissions (``rights``) and tokens (``sessions``).
 
-Whoever makes a request is told apart before this (`twistedetcd.api.identity`); here is only what all members
-agree on.  A check depends on nothing but the entries applied before it, so every member gives the same
-answer.
+Callers are authenticated earlier, in `twistedetcd.api.identity`.  A permission check depends only on the
+entries applied before it, so every member reaches the same result.  The order of checks matters, because
+clients see the first error.
 
-Yours to change: how the rights of a user are looked up.
-With care: the order of the checks; clients see which one refused first.
-Never: a password, a clock, a random number: hashes and tokens come ready with the entries.
+This package uses no plaintext password, clock or randomness: hashes and tokens arrive in Raft entries.
 """

@@ -1,4 +1,4 @@
-"""What the roles of a user add up to."""
+"""A user's effective permissions, merged from all of the user's roles."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _OPEN_END = b"\0"
 
 
 class Access(Enum):
-    """What a request does with keys."""
+    """The kind of key access that a request needs: read or write."""
 
     READ = (Permission.READ, Permission.READWRITE)
     WRITE = (Permission.WRITE, Permission.READWRITE)
@@ -21,10 +21,10 @@ class Access(Enum):
 
 class Rights(NamedTuple):
     """
-    The keys that a user may read, and those that the user may write; to write does not mean to read.
+    The key ranges that a user may read and write.  Write permission does not imply read permission.
 
     Attributes:
-        is_root: Whether the user may do everything.
+        is_root: Whether the user has the root role, which permits everything.
     """
 
     is_root: bool
@@ -32,13 +32,13 @@ class Rights(NamedTuple):
     writable: Intervals
 
     def of(self, access: Access) -> Intervals:
-        """The keys for one of the two."""
+        """Return the key ranges permitted for the given kind of access."""
         return self.readable if access is Access.READ else self.writable
 
 
 def rights_of(user: User, roles: Mapping[str, Role]) -> Rights:
     """
-    Join what all roles of a user allow: two permissions side by side allow a request for both ranges.
+    Merge the permissions of a user's roles.  Adjacent ranges permit a request that spans both.
 
     Args:
         user: The user.

@@ -1,4 +1,4 @@
-"""The tokens of those who are logged in with etcd's simple kind; each member keeps them in memory."""
+"""The in-memory table of simple auth tokens (``--auth-token simple``)."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ class Sessions:
     """
     Maps tokens to users.
 
-    A session begins, and ends with its user's password, when an entry is applied, so all members know
-    it.  For how long one lasts that is not used, each member decides by its own clock.
+    Tokens are created, and invalidated on a password change, by applying Raft entries, so all members know
+    them.  Each member expires idle tokens by its own clock.
 
     Attributes:
-        user_of: The names, by token.
+        user_of: User names, by token.
     """
 
     def __init__(self) -> None:
@@ -22,24 +22,24 @@ class Sessions:
         self.user_of: Mapping[str, str] = self._user_of
 
     def begin(self, token: str, name: str) -> None:
-        """Let a user be known by a token."""
+        """Register a token for a user."""
         self._user_of[token] = name
         self._new.append(token)
 
     def take_new(self) -> list[str]:
-        """The tokens of the sessions that began since the last call, some of which may have ended."""
+        """Return the tokens registered since the last call, including any already invalidated."""
         new, self._new = self._new, []
         return new
 
     def forget(self, token: str) -> None:
-        """End one session; no error if it has ended."""
+        """Invalidate a token, if it exists."""
         self._user_of.pop(token, None)
 
     def end(self, name: str) -> None:
-        """End all sessions of a user."""
+        """Invalidate all of a user's tokens."""
         for token in [token for token, user in self._user_of.items() if user == name]:
             del self._user_of[token]
 
     def clear(self) -> None:
-        """End all sessions."""
+        """Invalidate all tokens."""
         self._user_of.clear()

@@ -31,21 +31,20 @@ from twistedetcd.pb.auth_pb2 import Permission, Role, User
 from twistedetcd.schema import AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS
 
 ROOT = "root"
-"""The user who must exist, and the role that may do everything."""
+"""The name of the superuser role, and of the user that must exist before authentication is enabled."""
 FIRST_REVISION = 1  # before the first change
 NAME_BYTES_MAX = 500
-"""Of a user or a role: what `twistedetcd.interfaces.IBackend` promises of keys."""
+"""Maximum length of a user or role name: the key length that `twistedetcd.interfaces.IBackend` guarantees."""
 _OPEN_END = b"\0"
 
 
 class Caller(NamedTuple):
     """
-    Who makes a request.
+    The authenticated identity of a request.
 
     Attributes:
-        name: The user's name; empty if the request does not say.
-        revision: That of the users and roles when the user was known by this name; 0 if the request does not
-            say.
+        name: The user name; empty for an anonymous request.
+        revision: The auth revision at which the user was authenticated; 0 for an anonymous request.
     """
 
     name: str
@@ -57,24 +56,24 @@ NOBODY = Caller("", 0)
 
 class AuthStore:
     """
-    Users and roles.  Changed by committed entries only.
+    The cluster's users, roles and permissions.  Only committed entries change them.
 
     Args:
-        overlay: Where they are kept.
+        overlay: The backend write buffer in which they are stored.
 
     Attributes:
-        enabled: Whether requests need a user who may make them.
-        revision: Counts the changes.
-        sessions: The tokens that users have logged in with.
-        on_changed: Called after each change, and when other users are there.
+        enabled: Whether authentication is enabled.
+        revision: The auth revision, incremented by each change to users or roles.
+        sessions: The valid simple tokens.
+        on_changed: Callbacks invoked after each change and after `restore`.
     """
 
     def __init__(self, overlay: IOverlay) -> None:
         self._overlay = overlay
         self._users: dict[str, User] = {}
         self._roles: dict[str, Role] = {}
-        self._rights: dict[str, Rights] = {}
-        """What users may do, as far as it was asked for since the last change."""
+        self._permissions: dict[str, Rights] = {}
+        """Each user's effective permissions, cached until the next change."""
         self.enabled = False
         self.revision = FIRST_REVISION
         self.sessions = Sessions()
@@ -82,10 +81,10 @@ class AuthStore:
 
     def restore(self) -> None:
         """
-        Read what the backend has, and forget what was known before.
+        Reload the auth state from the backend and invalidate all simple tokens.
 
         Raises:
-            BackendError: A user or a role does not read back; the backend is damaged.
+            BackendError: A stored user or role is corrupt.
         """
         get = self._overlay.get
         try:
@@ -97,25 +96,25 @@ class AuthStore:
             raise BackendError(f"the store is damaged: {error}") from error
         self.enabled = get(AUTH, AUTH_ENABLED) == b"\x01"
         self.revision = int.from_bytes(get(AUTH, AUTH_REVISION) or b"", "big") or FIRST_REVISION
-        self.sessions.clear()  # some were begun, or ended, in entries that were never applied here
-        self._tell()
+        self.sessions.clear()  # entries that this member skipped may have invalidated tokens
+        self._notify()
 
-    def _tell(self) -> None:
-        self._rights.clear()
-        for told in self.on_changed:
-            told()
+    def _notify(self) -> None:
+        self._permissions.clear()
+        for callback in self.on_changed:
+            callback()
 
     def _changed(self) -> None:
-        """Count a change."""
+        """Increment the auth revision and notify observers."""
         self.revision += 1
         self._overlay.put(AUTH, AUTH_REVISION, self.revision.to_bytes(8, "big"))
-        self._tell()
+        self._notify()
 
-    # Whether requests need a user.
+    # Enabling and disabling authentication.
 
     def enable(self) -> None:
         """
-        Have requests need a user; no error if they do already.
+        Enable authentication, unless it is already enabled.
 
         Raises:
             RootUserNotExistError: There is no user called root.
@@ -129,10 +128,10 @@ class AuthStore:
         if ROOT not in root.roles:
             raise RootRoleNotExistError
         self._set_enabled(True)
-        self._tell()
+        self._notify()
 
     def disable(self) -> None:
-        """Let everybody do everything; no error if they may already.  All sessions end."""
+        """Disable authentication, if enabled, and invalidate all simple tokens."""
         if self.enabled:
             self._set_enabled(False)
             self.sessions.clear()
@@ -149,7 +148,7 @@ class AuthStore:
         Return a user's record; it must not be changed.
 
         Raises:
-            UserNotFoundError: There is none of that name.
+            UserNotFoundError: There is no such user.
         """
         try:
             return self._users[name]
@@ -157,22 +156,22 @@ class AuthStore:
             raise UserNotFoundError from None
 
     def users(self) -> list[str]:
-        """All names, in the order of their UTF-8."""
+        """Return all user names, sorted by their UTF-8 bytes."""
         return sorted(self._users, key=str.encode)
 
     def add_user(self, name: str, password: bytes, no_password: bool) -> None:
         """
-        Add a user, who has no role yet.
+        Add a user with no roles.
 
         Args:
-            name: The name.
-            password: Its bcrypt hash.
-            no_password: Whether the user cannot log in with a password.
+            name: The user name.
+            password: The password's bcrypt hash.
+            no_password: Whether password authentication is disabled for the user.
 
         Raises:
-            UserEmptyError: No name.
+            UserEmptyError: The name is empty.
             UserAlreadyExistError: The name is taken.
-            NameTooLongError: It has more than `NAME_BYTES_MAX`.
+            NameTooLongError: The name exceeds `NAME_BYTES_MAX`.
         """
         if not name:
             raise UserEmptyError
@@ -186,11 +185,11 @@ class AuthStore:
 
     def delete_user(self, name: str) -> None:
         """
-        Delete a user, whose sessions end.
+        Delete a user and invalidate the user's simple tokens.
 
         Raises:
-            InvalidAuthManagementError: It is root, and requests need a user.
-            UserNotFoundError: There is none of that name.
+            InvalidAuthManagementError: The user is root and authentication is enabled.
+            UserNotFoundError: There is no such user.
         """
         if self.enabled and name == ROOT:
             raise InvalidAuthManagementError
@@ -202,10 +201,10 @@ class AuthStore:
 
     def change_password(self, name: str, password: bytes) -> None:
         """
-        Change a user's password, a bcrypt hash; the sessions end.
+        Replace a user's bcrypt password hash and invalidate the user's simple tokens.
 
         Raises:
-            UserNotFoundError: There is none of that name.
+            UserNotFoundError: There is no such user.
         """
         user = User.FromString(self.user(name).SerializeToString())
         user.password = password
@@ -215,7 +214,7 @@ class AuthStore:
 
     def grant_role(self, name: str, role: str) -> None:
         """
-        Give a user a role; no error if the user has it.
+        Grant a role to a user, unless the user already has it.
 
         Raises:
             UserNotFoundError: There is no such user.
@@ -230,10 +229,10 @@ class AuthStore:
 
     def revoke_role(self, name: str, role: str) -> None:
         """
-        Take a role from a user.
+        Revoke a role from a user.
 
         Raises:
-            InvalidAuthManagementError: It is root's role root, and requests need a user.
+            InvalidAuthManagementError: The root user would lose the root role with authentication enabled.
             UserNotFoundError: There is no such user.
             RoleNotGrantedError: The user does not have the role.
         """
@@ -256,7 +255,7 @@ class AuthStore:
         Return a role's record; it must not be changed.
 
         Raises:
-            RoleNotFoundError: There is none of that name.
+            RoleNotFoundError: There is no such role.
         """
         try:
             return self._roles[name]
@@ -264,17 +263,17 @@ class AuthStore:
             raise RoleNotFoundError from None
 
     def roles(self) -> list[str]:
-        """All names, in the order of their UTF-8."""
+        """Return all role names, sorted by their UTF-8 bytes."""
         return sorted(self._roles, key=str.encode)
 
     def add_role(self, name: str) -> None:
         """
-        Add a role, which may do nothing yet.
+        Add a role with no permissions.
 
         Raises:
-            RoleEmptyError: No name.
+            RoleEmptyError: The name is empty.
             RoleAlreadyExistError: The name is taken.
-            NameTooLongError: It has more than `NAME_BYTES_MAX`.
+            NameTooLongError: The name exceeds `NAME_BYTES_MAX`.
         """
         if not name:
             raise RoleEmptyError
@@ -286,11 +285,11 @@ class AuthStore:
 
     def delete_role(self, name: str) -> None:
         """
-        Delete a role, and take it from all users.
+        Delete a role and revoke it from all users.
 
         Raises:
-            InvalidAuthManagementError: It is root, and requests need a user.
-            RoleNotFoundError: There is none of that name.
+            InvalidAuthManagementError: The role is root and authentication is enabled.
+            RoleNotFoundError: There is no such role.
         """
         if self.enabled and name == ROOT:
             raise InvalidAuthManagementError
@@ -303,13 +302,13 @@ class AuthStore:
 
     def grant_permission(self, name: str, permission: Permission) -> None:
         """
-        Let a role do more, or something else with the same keys.
+        Grant a permission to a role, or change the type of its permission for the same key range.
 
-        As upstream, only the first permission for a key is compared with the new one: where a role has
-        several that begin alike, another may be there twice.
+        As in etcd, only the first permission with the same start key is compared, so a role with several
+        such ranges can end up with duplicates.
 
         Raises:
-            InvalidAuthManagementError: The permission is for no key.
+            InvalidAuthManagementError: The key or the key range is empty.
             RoleNotFoundError: There is no such role.
         """
         key, end = permission.key, permission.range_end
@@ -327,7 +326,7 @@ class AuthStore:
 
     def revoke_permission(self, name: str, key: bytes, end: bytes) -> None:
         """
-        Take from a role what it may do with a range of keys.
+        Revoke a role's permission for a key range.
 
         Raises:
             RoleNotFoundError: There is no such role.
@@ -344,26 +343,26 @@ class AuthStore:
         self._roles[role.name.decode()] = role
         self._overlay.put(AUTH_ROLES, role.name, role.SerializeToString())
 
-    # Whether a request may be carried out.
+    # Permission checks.
 
     def check(self, caller: Caller, access: Access, key: bytes, end: bytes = b"") -> None:
         """
         Check that a caller may read, or write, all keys of a range.
 
         Args:
-            caller: Who.
-            access: Which of the two.
-            key: The first key, or the only one.
-            end: As in a ``RangeRequest``.
+            caller: The authenticated identity.
+            access: Whether the request reads or writes.
+            key: The key, or the start of the range.
+            end: The range end, as in a ``RangeRequest``.
 
         Raises:
-            UserEmptyError: The request does not say who makes it.
-            AuthOldRevisionError: Users or roles have changed since the caller was known.
-            PermissionDeniedError: The caller may not.
+            UserEmptyError: The request is anonymous.
+            AuthOldRevisionError: Users or roles have changed since the caller was authenticated.
+            PermissionDeniedError: The caller lacks the permission.
         """
         if not self.enabled:
             return
-        rights = self._current_rights(caller)
+        rights = self._current_permissions(caller)
         if rights.is_root:
             return
         allowed = rights.of(access)
@@ -372,25 +371,25 @@ class AuthStore:
 
     def closed_to(self, caller: Caller, access: Access) -> Iterator[tuple[bytes, bytes | None]]:
         """
-        The ranges of which a caller may not read, or write, any key.
+        Return the key ranges for which a caller lacks the given access.
 
         Raises:
-            EtcdError: As `check`, at once.
+            EtcdError: As in `check`; raised by the call, not during iteration.
         """
-        rights = self._current_rights(caller)
+        rights = self._current_permissions(caller)
         return iter(()) if rights.is_root else rights.of(access).gaps()
 
-    def _current_rights(self, caller: Caller) -> Rights:
+    def _current_permissions(self, caller: Caller) -> Rights:
         if not caller.revision:
             raise UserEmptyError
         if caller.revision < self.revision:
             raise AuthOldRevisionError
         name = caller.name
-        rights = self._rights.get(name)
+        rights = self._permissions.get(name)
         if rights is None:
             if name not in self._users:
                 raise PermissionDeniedError
-            rights = self._rights[name] = rights_of(self._users[name], self._roles)
+            rights = self._permissions[name] = rights_of(self._users[name], self._roles)
         return rights
 
     def check_root(self, caller: Caller) -> None:
@@ -398,7 +397,7 @@ class AuthStore:
         Check that a caller has the role root.
 
         Raises:
-            UserEmptyError: The request does not say who makes it.
+            UserEmptyError: The request is anonymous.
             UserNotFoundError: There is no such user any more.
             PermissionDeniedError: The user does not have the role.
         """
@@ -410,12 +409,12 @@ class AuthStore:
             raise PermissionDeniedError
 
     def is_root(self, caller: Caller) -> bool:
-        """Whether `check_root` would raise nothing."""
+        """Return whether the caller has the root role, or authentication is disabled."""
         user = self._users.get(caller.name)
         return not self.enabled or (user is not None and ROOT in user.roles)
 
     def has_role(self, name: str, role: str) -> bool:
-        """Whether there is such a user, with that role."""
+        """Return whether the user exists and has the role."""
         return name in self._users and role in self._users[name].roles
 
 

@@ -1,7 +1,6 @@
 """
-cluster: its members, and the version that they agreed on.
+Replicated cluster state: membership (``roster``, ``members``), the cluster ``version`` and ``alarms``.
 
-Yours to change: what is kept of a member.
-With care: how ids are computed; they name members for ever.  What refuses a change: all members must agree.
-Never: a clock (a time that goes into an id is an argument).
+Member and cluster IDs are permanent, so their computation must not change.  All members must accept or reject
+a committed membership change identically.  This package reads no clock: timestamps are passed in.
 """

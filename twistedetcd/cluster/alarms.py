@@ -1,4 +1,4 @@
-"""The alarms of the cluster: which member has raised which, kept in the backend (upstream's v3alarm)."""
+"""The cluster's active alarms, stored in the backend (etcd's v3alarm package)."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ class Alarms:
     The active alarms.  Changed by committed entries only.
 
     Args:
-        overlay: Where they are kept.
+        overlay: The backend write buffer in which alarms are stored.
 
     Attributes:
-        on_changed: Called after each change, and when another store is there.
+        on_changed: Callbacks invoked after each change and after `restore`.
     """
 
     def __init__(self, overlay: IOverlay) -> None:
@@ -32,10 +32,10 @@ class Alarms:
 
     def restore(self) -> None:
         """
-        Read what the backend has, and forget what was known before.
+        Reload the active alarms from the backend.
 
         Raises:
-            BackendError: An alarm does not read back; the backend is damaged.
+            BackendError: A stored alarm is corrupt.
         """
         self._active = {}
         for key, _ in self._overlay.range(ALARM, b"", None):
@@ -44,24 +44,24 @@ class Alarms:
             except DecodeError as error:
                 raise BackendError(f"the store is damaged at alarm {key.hex()}: {error}") from error
             self._active[alarm.alarm, alarm.memberID] = alarm
-        self._tell()
+        self._notify()
 
-    def _tell(self) -> None:
-        for told in self.on_changed:
-            told()
+    def _notify(self) -> None:
+        for callback in self.on_changed:
+            callback()
 
     def active(self, kind: int = NONE) -> list[AlarmMember]:
-        """The alarms of a kind, or all, by kind and member."""
+        """Return the active alarms of a type (all by default), sorted by type and member ID."""
         return [alarm for (its, _), alarm in sorted(self._active.items()) if kind in (NONE, its)]
 
     def is_active(self, kind: int, member: int | None = None) -> bool:
-        """Whether a member has raised an alarm of a kind, or any member."""
+        """Return whether an alarm of this type is active for ``member``, or by default for any member."""
         if member is not None:
             return (kind, member) in self._active
         return any(its == kind for its, _ in self._active)
 
     def activate(self, kind: int, member: int) -> AlarmMember | None:
-        """Raise an alarm, if it is not; returns it, or ``None`` for no kind at all."""
+        """Activate an alarm (idempotent) and return it; return ``None`` for the type ``NONE``."""
         if kind == NONE:
             return None
         alarm = self._active.get((kind, member))
@@ -69,19 +69,19 @@ class Alarms:
             alarm = AlarmMember(memberID=member, alarm=kind)  # type: ignore[arg-type]  # any number
             self._active[kind, member] = alarm
             self._overlay.put(ALARM, alarm.SerializeToString(), b"")
-            self._tell()
+            self._notify()
         return alarm
 
     def deactivate(self, kind: int, member: int) -> AlarmMember | None:
-        """End an alarm; returns it, or ``None`` if there was none."""
+        """Disarm an alarm and return it, or ``None`` if it was not active."""
         alarm = self._active.pop((kind, member), None)
         if alarm is not None:
             self._overlay.delete(ALARM, alarm.SerializeToString())
-            self._tell()
+            self._notify()
         return alarm
 
 
 def name_of(kind: int) -> str:
-    """What etcd calls a kind of alarm; one that it does not know is a number."""
+    """Return etcd's name for an alarm type, or its number if the type is unknown."""
     known = AlarmType.DESCRIPTOR.values_by_number.get(kind)
     return str(kind) if known is None else str(known.name)

@@ -1,8 +1,8 @@
 """
-The members as etcd puts them into a raft snapshot: a dump of the small tree that remains of its v2 store.
+The membership as etcd stores it in a Raft snapshot: a JSON dump of its legacy v2 store.
 
-An etcd that starts from a ``.snap`` file reads members, removed members and the cluster version from there.
-The keys are not in it.  The tree:
+When starting from a ``.snap`` file, etcd reads the members, removed members and cluster version from this
+dump, which holds no v3 keys.  The tree:
 
     /0/members/<id>/raftAttributes    {"peerURLs":[...],"isLearner":true}
     /0/members/<id>/attributes        {"name":"...","clientURLs":[...]}, once the member has published them
@@ -10,7 +10,7 @@ The keys are not in it.  The tree:
     /0/version                        3.6.0
     /1                                an empty directory
 
-The form is that of files which etcd 3.5 wrote.  The history of events that it dumps along is not needed.
+The format matches files written by etcd 3.5, without the event history, which is not needed.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ Tree = dict[str, "str | Tree"]
 
 
 class Membership(NamedTuple):
-    """The content of such a dump."""
+    """The membership and cluster version decoded from a v2 store dump."""
 
     members: list[Member]
-    """By ascending id."""
+    """The members, sorted by ID."""
     removed: list[int]
-    """Ascending."""
+    """The sorted IDs of removed members."""
     version: str
-    """Empty while there is none."""
+    """The cluster version; empty if not yet decided."""
 
 
 def encode_membership(members: Sequence[Member], removed: Sequence[int], version: str) -> bytes:
-    """The dump of a tree that holds these."""
+    """Encode the membership and cluster version as a v2 store dump."""
     tree: Tree = {"members": {f"{member.id:x}": _attributes(member) for member in members}}
     if removed:
         tree["removed_members"] = {f"{number:x}": "" for number in removed}
@@ -69,7 +69,7 @@ def _json(value: object) -> str:
 
 
 def _node(path: str, content: str | Tree) -> dict[str, object]:
-    """A node of the dump: a directory has children, perhaps none; a file has a value."""
+    """Build a v2 store node: a file for a string, or a directory for a subtree."""
     value, children = "", None
     if isinstance(content, str):
         value = content
@@ -87,10 +87,10 @@ def _node(path: str, content: str | Tree) -> dict[str, object]:
 
 def decode_membership(data: bytes) -> Membership:
     """
-    Read a dump, etcd's or ours.
+    Decode the membership from a v2 store dump written by etcd or twistedetcd.
 
     Raises:
-        ValueError: It is not one.
+        ValueError: The dump is malformed.
     """
     try:
         top = _children(json.loads(data)["Root"])
@@ -99,7 +99,7 @@ def decode_membership(data: bytes) -> Membership:
         removed = sorted(int(name, 16) for name in _children_of(tree, "removed_members"))
         version = str(tree["version"]["Value"]) if "version" in tree else ""
     except (KeyError, TypeError, AttributeError) as error:
-        raise ValueError(f"not a dump of the members: {error!r}") from error
+        raise ValueError(f"malformed v2 store membership dump: {error!r}") from error
     return Membership(sorted(members), removed, version)
 
 
@@ -115,7 +115,7 @@ def _children_of(tree: Mapping[str, Any], name: str) -> Mapping[str, Any]:
 
 
 def _member(name: str, node: Mapping[str, Any]) -> Member:
-    """A member that was half removed, or has not published its attributes, has only some of these."""
+    """Decode a member's v2 store node; a partly removed or unstarted member lacks some attributes."""
     fields: dict[str, Any] = {"id": int(name, 16), "peerURLs": []}
     for part in _children(node).values():
         fields |= json.loads(part["Value"])

@@ -1,4 +1,4 @@
-"""One member, and the ids that members and clusters have."""
+"""The member record, and the computation of member and cluster IDs."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from typing import NamedTuple
 
 class Member(NamedTuple):
     """
-    One member.
+    A cluster member's ID, URLs and attributes.
 
-    A founding member has its ``name`` from the start; one that is added to a running cluster has none until
-    it has started and published it through the log.  ``client_urls`` are empty until then in either case.
+    An initial member has its ``name`` from bootstrap.  A member added later has none until it starts and
+    publishes its attributes through Raft.  In both cases ``client_urls`` is empty until then.
     """
 
     id: int
@@ -24,15 +24,15 @@ class Member(NamedTuple):
 
     @property
     def is_started(self) -> bool:
-        """Whether it is known to have started: it has a name."""
+        """Whether the member counts as started, which means that it has a name."""
         return bool(self.name)
 
     def to_json(self) -> bytes:
-        """As etcd stores it: in the backend, and as the context of the change that added it."""
+        """Encode the member as etcd's JSON, used in the backend and as a ``ConfChange`` context."""
         return json.dumps(self._as_fields(), separators=(",", ":")).encode()
 
     def to_context(self, is_promote: bool = False) -> bytes:
-        """As the context of a change proposed at run time, which also says whether it promotes a learner."""
+        """Encode the member as the context of a runtime ``ConfChange``, including the promotion flag."""
         fields = self._as_fields() | {"isPromote": is_promote}
         return json.dumps(fields, separators=(",", ":")).encode()
 
@@ -49,46 +49,43 @@ class Member(NamedTuple):
     @classmethod
     def from_json(cls, data: bytes) -> Member:
         """
-        Read what `to_json` or `to_context` wrote.
+        Decode a member from the JSON written by `to_json` or `to_context`.
 
         Raises:
-            ValueError: It is not a member.
+            ValueError: The data is not a valid member record.
         """
         return cls.from_fields(json.loads(data))
 
     @classmethod
     def from_fields(cls, fields: object) -> Member:
         """
-        Read what JSON made of a member.
+        Build a member from a parsed JSON object.
 
         Raises:
-            ValueError: It is not one.
+            ValueError: The object is not a valid member record.
         """
         if not isinstance(fields, dict) or not fields.keys() >= {"id", "peerURLs"}:
-            raise ValueError(f"not a member: {fields!r}")
+            raise ValueError(f"not a member record: {fields!r}")
         number, peer_urls, client_urls = (
             fields["id"],
             fields["peerURLs"] or [],
             fields.get("clientURLs") or [],
         )
         if not (isinstance(number, int) and isinstance(peer_urls, list) and isinstance(client_urls, list)):
-            raise ValueError(f"not a member: {fields!r}")
+            raise ValueError(f"not a member record: {fields!r}")
         if not 0 <= number < 2**64:
-            raise ValueError(f"not the id of a member: {number}")
+            raise ValueError(f"member ID is out of range: {number}")
         learner, name = bool(fields.get("isLearner")), str(fields.get("name") or "")
         return cls(number, tuple(map(str, peer_urls)), learner, name, tuple(map(str, client_urls)))
 
 
 def member_id(peer_urls: Sequence[str], token: str, unique: int | None = None) -> int:
-    """
-    Compute a member's id from its peer URLs, the cluster's token, and, if a running cluster adds it, a number
-    that no other member gets.
-    """
+    """Compute a member ID from the peer URLs, the cluster token and, for a member added later, a nonce."""
     text = "".join(sorted(peer_urls)) + token + ("" if unique is None else str(unique))
     return int.from_bytes(hashlib.sha1(text.encode()).digest()[:8], "big")
 
 
 def cluster_id(member_ids: Sequence[int]) -> int:
-    """The cluster's id, from the ids of its first members."""
+    """Compute the cluster ID from the IDs of the initial members."""
     digest = hashlib.sha1(b"".join(number.to_bytes(8, "big") for number in sorted(member_ids)))
     return int.from_bytes(digest.digest()[:8], "big")

@@ -1,4 +1,4 @@
-"""What the members agree on, themselves included, kept in the backend (upstream's membership package)."""
+"""Membership and cluster-wide settings, stored in the backend (etcd's membership package)."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ from twistedetcd.schema import (
 __all__ = ["Cluster", "Member", "cluster_id", "member_id"]
 
 STORAGE_VERSION_SINCE = Version(3, 6)
-"""From this version on a store says its version itself; one that does not is of the version before."""
+"""The first etcd version that records a storage version; a backend without one is treated as 3.5."""
 
 
 class Cluster(Roster):
     """
-    The members, the cluster version, a downgrade and applier links.  Changed by committed entries only.
+    The membership, cluster version, downgrade target and appliers.  Only committed entries change them.
 
     Args:
-        overlay: Where they are kept.
+        overlay: The backend write buffer in which they are stored.
         learners_max: See `Roster`.
     """
 
@@ -45,16 +45,16 @@ class Cluster(Roster):
         self.downgrade = ""
         """The version that the cluster is being downgraded to, such as ``3.5.0``; usually empty."""
         self.appliers = ""
-        """The links that all members put before the store, as ``--applier`` names them; usually empty."""
+        """The applier plugins that all members run, in ``--applier`` syntax; usually empty."""
         self.on_appliers: list[Callable[[], None]] = []
-        """Called when those have changed."""
+        """Callbacks invoked when the cluster's applier plugins change."""
 
     def restore(self) -> None:
         """
-        Read what the backend has, and forget what was known before.
+        Reload the membership and cluster-wide settings from the backend.
 
         Raises:
-            BackendError: A member does not read back; the backend is damaged.
+            BackendError: A stored record is corrupt.
         """
         self._members, self._removed = {}, set()
         try:
@@ -67,10 +67,10 @@ class Cluster(Roster):
         except ValueError as error:
             raise BackendError(f"the store is damaged: {error}") from error
         self.version = (self._overlay.get(CLUSTER, CLUSTER_VERSION) or b"").decode()
-        self._now_through((self._overlay.get(CLUSTER, APPLIERS) or b"").decode())
+        self._update_appliers((self._overlay.get(CLUSTER, APPLIERS) or b"").decode())
 
     def add(self, member: Member) -> None:
-        """Write a member, or its new attributes, without any check."""
+        """Add or overwrite a member without validation."""
         self._write(member)
 
     def set_attributes(self, number: int, name: str, client_urls: tuple[str, ...]) -> None:
@@ -80,7 +80,7 @@ class Cluster(Roster):
             self._write(member._replace(name=name, client_urls=client_urls))
 
     def set_version(self, version: str) -> None:
-        """Set the version that the members agreed on."""
+        """Store the cluster version and update the storage version to match."""
         self.version = version
         self._overlay.put(CLUSTER, CLUSTER_VERSION, version.encode())
         if _is_older(version, STORAGE_VERSION_SINCE):
@@ -90,31 +90,31 @@ class Cluster(Roster):
 
     @property
     def series(self) -> str:
-        """The cluster version without its last part, such as ``3.6``."""
+        """The cluster's major and minor version, such as ``3.6``."""
         return self.version.rpartition(".")[0]
 
     @property
     def storage_version(self) -> str:
-        """The version of etcd that the store is kept for: it follows the cluster version."""
+        """The backend's storage version, which follows the cluster version."""
         stored = self._overlay.get(META, STORAGE_VERSION)
         return stored.decode() if stored else str(STORAGE_VERSION_SINCE.one_lower)
 
     def set_downgrade(self, target: str) -> None:
-        """Set the version that the cluster is being downgraded to; empty when that is over."""
+        """Store the downgrade target version; an empty target ends the downgrade."""
         self.downgrade = target
         fields = {"target-version": target, "enabled": bool(target)}
         self._overlay.put(CLUSTER, DOWNGRADE, json.dumps(fields, separators=(",", ":")).encode())
 
     def set_appliers(self, appliers: str) -> None:
-        """Set the links that all members put before the store."""
+        """Store the applier plugins that all members must run."""
         self._overlay.put(CLUSTER, APPLIERS, appliers.encode())
-        self._now_through(appliers)
+        self._update_appliers(appliers)
 
-    def _now_through(self, appliers: str) -> None:
+    def _update_appliers(self, appliers: str) -> None:
         if appliers != self.appliers:
             self.appliers = appliers
-            for told in self.on_appliers:
-                told()
+            for callback in self.on_appliers:
+                callback()
 
     def _write(self, member: Member) -> None:
         super()._write(member)
@@ -127,7 +127,7 @@ class Cluster(Roster):
 
 
 def _is_older(version: str, than: Version) -> bool:
-    """Whether a cluster version is below ``than``; one that does not parse is not, and stops no member."""
+    """Return whether a cluster version is below ``than``; a malformed one gives false instead of raising."""
     try:
         return Version.parse(version) < than
     except ValueError:
@@ -137,7 +137,7 @@ def _is_older(version: str, than: Version) -> bool:
 def _target(data: bytes) -> str:
     fields = json.loads(data)
     if not isinstance(fields, dict):
-        raise ValueError(f"not a downgrade: {fields!r}")
+        raise ValueError(f"not a downgrade record: {fields!r}")
     return str(fields.get("target-version") or "") if fields.get("enabled") else ""
 
 

@@ -1,12 +1,12 @@
 """
 The checks that a member makes before it proposes a change of membership (``--strict-reconfig-check``).
 
-A change that leaves no quorum of working members can never be undone, for that would need a quorum.  So a
-change is refused, before it is in any log, when too few members have ever started, or too few are connected.
-Source of the rules: upstream's ``membership.RaftCluster`` and ``etcdserver`` (3.6.11 on).
+A change that loses quorum cannot be undone, because undoing it needs a quorum.  A change is therefore
+rejected up front if too few members have started or are connected.  The rules follow etcd's
+``membership.RaftCluster`` and ``etcdserver`` (3.6.11 and later).
 
-An *active* member is connected to us now; a *steady* one has been so for `STEADY_SECONDS` without a break.
-Both are sets of member ids, and our own is in both.
+``active`` holds the IDs of the members connected now, and ``steady`` those connected continuously for
+`STEADY_SECONDS`.  Both sets include the local member.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ STEADY_SECONDS = 5.0
 
 
 def quorum(count: int) -> int:
-    """How many of ``count`` voters are a majority."""
+    """Return the size of a majority of ``count`` voters."""
     return count // 2 + 1
 
 
 def refuse_adding(members: Sequence[Member], steady: Set[int], learner: bool) -> EtcdError | None:
     """
-    Return why a member must not be added now, or ``None``.
+    Return an error if adding a member now would endanger quorum, otherwise ``None``.
 
     Args:
-        members: All of the cluster.
-        steady: See the module.
-        learner: Whether it would be a learner.
+        members: The current members.
+        steady: The IDs of the members connected for at least `STEADY_SECONDS`.
+        learner: Whether the new member is a learner.
     """
     voters = _voters(members)
     started = _started(voters)
-    # Otherwise a second member could never join a single one.
+    # A single-member cluster is exempt, or it could never grow.
     alone = len(voters) == 1
     if not learner and started < quorum(len(voters) + 1) and not (alone and started == 1):
         return MemberNotEnoughStartedError()
@@ -48,22 +48,22 @@ def refuse_removing(
     number: int, members: Sequence[Member], active: Set[int], steady: Set[int]
 ) -> EtcdError | None:
     """
-    Return why a member must not be removed now, or ``None``; also for one that does not exist.
+    Return an error if removing a member now would endanger quorum, otherwise ``None``.
 
     Args:
-        number: The member to remove.
-        members: All of the cluster.
-        active: See the module.
-        steady: See the module.
+        number: The ID of the member to remove; whether it exists is not checked.
+        members: The current members.
+        active: The IDs of the members connected now.
+        steady: The IDs of the members connected for at least `STEADY_SECONDS`.
     """
     if any(member.id == number and member.is_learner for member in members):
-        return None  # no quorum changes
+        return None  # learners do not affect quorum
     voters = _voters(members)
     remaining = [voter for voter in voters if voter.id != number]
     if _started(remaining) < quorum(len(remaining)):
         return MemberNotEnoughStartedError()
     if number not in active:
-        return None  # it is not among those that make the quorum now
+        return None  # a disconnected member does not contribute to quorum
     if _among(voters, steady) - 1 < quorum(len(remaining)):
         return UnhealthyError()
     return None
@@ -71,12 +71,9 @@ def refuse_removing(
 
 def refuse_promoting(members: Sequence[Member]) -> EtcdError | None:
     """
-    Return why no learner must be made a voter now, or ``None``.
+    Return an error if too few voters have started to promote a learner safely, otherwise ``None``.
 
-    The learner itself counts as started, which `refuse_lagging` makes sure of.
-
-    Args:
-        members: All of the cluster.
+    The learner itself counts as started, which `refuse_lagging` guarantees.
     """
     voters = _voters(members)
     enough = _started(voters) + 1 >= quorum(len(voters) + 1)
@@ -85,13 +82,13 @@ def refuse_promoting(members: Sequence[Member]) -> EtcdError | None:
 
 def refuse_lagging(match: int, leader_match: int) -> EtcdError | None:
     """
-    Return why a learner with less than nine tenths of the leader's log must not be promoted, or ``None``.
+    Return an error if a learner has too little of the leader's log (under 90%) for promotion, else ``None``.
 
     Only the leader knows both indexes.
 
     Args:
-        match: The last index that the learner is known to have.
-        leader_match: The leader's own.
+        match: The learner's match index.
+        leader_match: The leader's own match index.
     """
     return LearnerNotReadyError() if 10 * match < 9 * leader_match else None
 

@@ -1,8 +1,8 @@
 """
-The members of a cluster, change by change.
+In-memory cluster membership, and the validation and application of membership changes.
 
-Whether a change takes effect depends only on what is here: the members before it, and the ids of removed
-ones.  So all members that start from the same roster and apply the same log get the same roster.
+A change's outcome depends only on the current members and the IDs of removed ones, so members that start from
+the same membership and apply the same log stay identical.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ LEARNERS_MAX = 1
 
 def is_promotion(change: ConfChange) -> bool:
     """
-    Whether a change makes a voter of a learner.
+    Return whether a configuration change promotes a learner to a voter.
 
     Raises:
         ValueError: Its context is not JSON.
@@ -39,11 +39,11 @@ def is_promotion(change: ConfChange) -> bool:
 
 class Roster:
     """
-    Members, and those that were removed.
+    A cluster's current members and the IDs of its removed members.
 
     Args:
-        members: The members at the start.
-        removed: The ids of members removed before.
+        members: The initial members.
+        removed: The IDs of previously removed members.
         learners_max: How many learners there may be.  It is checked when changes are applied, so it must be
             the same on all members.
     """
@@ -56,7 +56,7 @@ class Roster:
         self._removed = set(removed)
 
     def copy(self) -> Roster:
-        """Return an independent roster with the same content, which is not kept on disk."""
+        """Return an independent, in-memory copy of the membership."""
         return Roster(self.members, self._removed, self._learners_max)
 
     # Lookups.
@@ -82,32 +82,32 @@ class Roster:
         return sorted(self._removed)
 
     def is_removed(self, number: int) -> bool:
-        """Whether a member of that id was removed; no member ever has that id again."""
+        """Return whether a member ID was removed; such an ID is never reused."""
         return number in self._removed
 
     def member(self, number: int) -> Member | None:
-        """One member, or ``None``."""
+        """Return the member with this ID, or ``None``."""
         return self._members.get(number)
 
     def named(self, name: str) -> Member | None:
-        """The member of that name, the first by id if there are several, or ``None``."""
+        """Return the member with this name (the lowest ID, if several match), or ``None``."""
         return next((member for member in self.members if member.name == name), None)
 
     def at_peer_url(self, url: str) -> Member | None:
-        """The member that has that peer URL, spelled so, or ``None``."""
+        """Return the member that has exactly this peer URL, or ``None``."""
         return next((member for member in self.members if url in member.peer_urls), None)
 
     # Changes of membership.
 
     def refusal(self, change: ConfChange) -> EtcdError | None:
         """
-        Return why a committed change must not take effect, or ``None``: the same on every member.
+        Validate a committed membership change deterministically; return the error, or ``None`` if valid.
 
         Args:
-            change: One that names no member changes nothing, and is not refused.
+            change: The change.  One without a member ID is a valid no-op.
 
         Raises:
-            ValueError: Its context is not that of such a change: the log is damaged.
+            ValueError: The change's context is malformed, which means that the log is corrupt.
         """
         number = change.node_id
         if number == NOBODY:
@@ -136,20 +136,20 @@ class Roster:
         return None
 
     def _in_use(self, urls: Sequence[str], number: int) -> bool:
-        """Whether a member other than ``number`` has one of the peer URLs."""
+        """Return whether a member other than ``number`` has one of the peer URLs."""
         wanted = frozenset(urls)
         others = (member for member in self._members.values() if member.id != number)
         return any(not wanted.isdisjoint(other.peer_urls) for other in others)
 
     def apply(self, change: ConfChange) -> EtcdError | None:
         """
-        Carry out a committed change, unless it is refused.  The caller tells raft of it.
+        Apply a committed membership change if it is valid.  The caller must also apply it to Raft.
 
         Returns:
-            ``None``, or why the change was refused: then raft must be given a change that names no member.
+            ``None``, or the validation error, in which case Raft must be given a change without a member ID.
 
         Raises:
-            ValueError: As `refusal`.
+            ValueError: The change's context is malformed.
         """
         refused = self.refusal(change)
         if refused is not None or change.node_id == NOBODY:
@@ -177,5 +177,5 @@ class Roster:
 def _named_member(change: ConfChange) -> Member:
     member = Member.from_json(change.context)
     if member.id != change.node_id:
-        raise ValueError(f"a change of member {change.node_id:x} describes member {member.id:x}")
+        raise ValueError(f"the ConfChange for member {change.node_id:x} describes member {member.id:x}")
     return member

@@ -1,4 +1,4 @@
-"""The addresses by which members reach each other."""
+"""Validation and comparison of peer URLs."""
 
 from __future__ import annotations
 
@@ -12,13 +12,10 @@ from twistedetcd.errors import MemberBadURLsError
 
 def parse_peer_urls(given: Sequence[str]) -> tuple[str, ...]:
     """
-    Check the peer URLs that a member is to have.
-
-    Returns:
-        Trimmed, in ascending order.
+    Validate a member's peer URLs and return them trimmed and sorted.
 
     Raises:
-        MemberBadURLsError: There are none, or one of them is not a scheme, a host and a port.
+        MemberBadURLsError: The list is empty, or a URL is not of the form ``scheme://host:port``.
     """
     try:
         urls = tuple(sorted(checked_url(url.strip()) for url in given))
@@ -31,16 +28,16 @@ def parse_peer_urls(given: Sequence[str]) -> tuple[str, ...]:
 
 def same_places(some: Iterable[str], others: Iterable[str]) -> bool:
     """
-    Whether two lists of URLs lead to the same places, in whatever order.
+    Return whether two lists of URLs are equivalent, ignoring order.
 
-    An IPv6 address is the same however it is spelled, a host name in whatever case, with a dot at its end or
-    without.  Names are not looked up: unlike etcd, two names of one host are two places here.
+    IPv6 notation, hostname case and a trailing dot are normalized.  Unlike etcd, this does no DNS
+    resolution, so two names for the same host differ.
     """
-    return sorted(map(_spelled, some)) == sorted(map(_spelled, others))
+    return sorted(map(_normalized, some)) == sorted(map(_normalized, others))
 
 
-def _spelled(url: str) -> tuple[str, ...]:
-    """Return the same for all spellings of a URL; the text itself for a socket's path, or if it is no URL."""
+def _normalized(url: str) -> tuple[str, ...]:
+    """Return a URL's normalized form for comparison; Unix socket and invalid URLs compare literally."""
     try:
         split = parse_url(url)
     except ValueError:
@@ -48,6 +45,6 @@ def _spelled(url: str) -> tuple[str, ...]:
     if split.scheme not in ("http", "https"):
         return (url,)
     host = (split.hostname or "").removesuffix(".")
-    with suppress(ValueError):  # a name
+    with suppress(ValueError):  # a hostname, not an IP address
         host = str(ip_address(host))
     return (split.scheme, host, str(split.port))

@@ -1,7 +1,7 @@
 """
-The cluster version: the version of etcd that the members act as, the lowest that all of them know.
+Rules for the cluster version: the lowest etcd version among the members, which all of them behave as.
 
-The part of a version after a hyphen or a plus sign is accepted and dropped: nothing here depends on it.
+Pre-release and build suffixes are accepted and ignored.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _TARGET = re.compile(r"(\d{1,9})\.(\d{1,9})(?:\.\d{1,9}(?:[-+][0-9A-Za-z.+-]+)?)
 
 
 class Version(NamedTuple):
-    """A semantic version; compares as such."""
+    """A semantic version, ordered by major, minor and patch number."""
 
     major: int
     minor: int
@@ -34,10 +34,10 @@ class Version(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> Version:
         """
-        Read one, such as ``3.6.0`` or ``3.6.0-rc.1``.
+        Parse a version such as ``3.6.0`` or ``3.6.0-rc.1``.
 
         Raises:
-            ValueError: It is not one.
+            ValueError: The text is not a semantic version.
         """
         match = _VERSION.fullmatch(text)
         if match is None:
@@ -46,12 +46,12 @@ class Version(NamedTuple):
 
     @property
     def release(self) -> Version:
-        """The first version of its minor series, as cluster versions are."""
+        """This version with patch number 0, the form used for cluster versions."""
         return self._replace(patch=0)
 
     @property
     def one_lower(self) -> Version:
-        """The only version that a cluster of this one can be downgraded to."""
+        """The previous minor version, which is the only valid downgrade target."""
         return Version(self.major, self.minor - 1)
 
     def __str__(self) -> str:
@@ -69,12 +69,12 @@ def decide(
     Return the cluster version that the leader should propose.
 
     Args:
-        servers: The server version of each member by its id; ``None`` for one that did not answer.
+        servers: Each member's server version, by ID; ``None`` if the member did not respond.
         current: The cluster version, if there is one.
-        target: What the cluster is being downgraded to, if it is.
+        target: The downgrade target, if a downgrade is in progress.
 
     Returns:
-        A version, or ``None`` to keep the current one.  Never a lower one, but for a downgrade.
+        A version, or ``None`` to keep the current one.  It decreases only during a downgrade.
     """
     known = [version for version in servers.values() if version is not None]
     lowest = min(known).release if known and len(known) == len(servers) else None
@@ -87,16 +87,16 @@ def decide(
 
 
 def is_downgraded(servers: Mapping[int, Version | None], target: Version) -> bool:
-    """Whether all members run the version that the cluster is being downgraded to; arguments as `decide`."""
+    """Return whether every member is known to run the downgrade's target version."""
     return all(version is not None and version.release == target for version in servers.values())
 
 
 def parse_target(text: str) -> Version:
     """
-    Read the version to downgrade to: ``3.5``, or any version of that series, such as ``3.5.21``.
+    Parse a downgrade target such as ``3.5`` or ``3.5.21``, ignoring the patch number.
 
     Raises:
-        WrongDowngradeVersionFormatError: It is neither.
+        WrongDowngradeVersionFormatError: The text has neither form.
     """
     match = _TARGET.fullmatch(text)
     if match is None:
@@ -106,17 +106,17 @@ def parse_target(text: str) -> Version:
 
 def check_downgrade(target: Version, current: str, downgrading: bool) -> None:
     """
-    Refuse a downgrade that cannot begin.
+    Validate a request to start a downgrade.
 
     Args:
-        target: What to downgrade to.
+        target: The target version.
         current: The cluster version; empty if there is none yet.
-        downgrading: Whether a downgrade is under way.
+        downgrading: Whether a downgrade is already in progress.
 
     Raises:
         ClusterVersionUnavailableError: There is no cluster version yet.
         InvalidDowngradeTargetVersionError: The target is not one minor version lower.
-        DowngradeInProcessError: A downgrade is under way.
+        DowngradeInProcessError: A downgrade is already in progress.
     """
     if not current:
         raise ClusterVersionUnavailableError
@@ -128,10 +128,10 @@ def check_downgrade(target: Version, current: str, downgrading: bool) -> None:
 
 def check_joinable(clusters: Sequence[Version | None], own: Version) -> None:
     """
-    Refuse to join a cluster that acts as a version that we do not know.
+    Check that this server supports the version of the cluster that it is joining.
 
     Args:
-        clusters: The cluster version as each other member knows it; ``None`` if it did not answer.
+        clusters: The cluster version reported by each other member; ``None`` if it did not respond.
         own: Our server version.
 
     Raises:
@@ -142,13 +142,13 @@ def check_joinable(clusters: Sequence[Version | None], own: Version) -> None:
         found = ", ".join(sorted(set(map(str, known)))) or "unknown"
         raise MemberError(
             f"incompatible with current running cluster: its version is {found}, and this member "
-            f"knows {OLDEST} to {own.release}"
+            f"supports {OLDEST} to {own.release}"
         )
 
 
 def check_not_older(own: Version, current: Version) -> None:
     """
-    Refuse to run in a cluster that acts as a newer version than we know.
+    Check that this server is not older than the cluster version.
 
     Args:
         own: Our server version.

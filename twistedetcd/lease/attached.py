@@ -1,4 +1,4 @@
-"""Which keys a lease has, and which lease a key has."""
+"""The two-way index between leases and their attached keys."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ class Attached:
 
     def __init__(self) -> None:
         self.lease_of: dict[bytes, int] = {}
-        self._keys: dict[int, OOTreeSet[bytes]] = {}  # ordered, for a lease with many must not be sorted
+        self._keys: dict[int, OOTreeSet[bytes]] = {}  # ordered, to avoid sorting a large lease's keys
 
     def attach(self, key: bytes, lease_id: int) -> None:
-        """Attach a key to a lease; it leaves the lease that it had."""
+        """Attach a key to a lease, detaching it from its previous lease."""
         before = self.lease_of.get(key)
         if before == lease_id:
             return
@@ -45,12 +45,12 @@ class Attached:
             del self._keys[lease_id]
 
     def keys(self, lease_id: int, limit: int, after: bytes | None = None) -> list[bytes]:
-        """The first ``limit`` keys of a lease, ascending; those after a key, if one is given."""
+        """Return up to ``limit`` of a lease's keys in ascending order, starting after ``after`` if given."""
         keys = self._keys.get(lease_id)
         return [] if keys is None else list(islice(keys.keys(after, excludemin=after is not None), limit))
 
     def has_key(self, lease_id: int, start: bytes, end: bytes | None) -> bool:
-        """Whether a lease has a key in [``start``, ``end``), or one from ``start`` on."""
+        """Return whether a lease has a key in [``start``, ``end``); an ``end`` of ``None`` is unbounded."""
         keys = self._keys.get(lease_id)
-        # A set without an end includes its last key.
+        # Without an upper bound, `excludemax` would drop the set's last key.
         return keys is not None and any(True for _ in keys.keys(start, end, False, end is not None))

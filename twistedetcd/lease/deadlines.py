@@ -1,4 +1,4 @@
-"""Leases in the order of a time, in a tree, so that any of them can be removed cheaply."""
+"""A priority queue of lease deadlines, kept in a B-tree so that any entry can be removed cheaply."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from struct import Struct
 
 from twistedetcd.trees import OOTreeSet
 
-_ITEM = Struct(">dq")  # the bytes of numbers that are not negative sort as the numbers do
-_LAST_ID = -1  # all its bits are set, so of one time it is the last
+_ITEM = Struct(">dq")  # non-negative big-endian doubles sort bytewise in numeric order
+_LAST_ID = -1  # all bits set, so it sorts last among equal deadlines
 
 
 class Deadlines:
-    """Times, at or after 0, each with the id of a lease.  Removing one costs what adding it does."""
+    """Lease IDs ordered by a non-negative deadline.  Removal is as cheap as insertion."""
 
     def __init__(self) -> None:
         self._items: OOTreeSet[bytes] = OOTreeSet()
@@ -21,11 +21,11 @@ class Deadlines:
         return len(self._items)
 
     def add(self, at: float, lease_id: int) -> None:
-        """Add a lease that is due at a time."""
+        """Add a lease with the deadline ``at``."""
         self._items.add(_ITEM.pack(at, lease_id))
 
     def remove(self, at: float, lease_id: int) -> None:
-        """Undo `add`."""
+        """Remove a lease that was added with the deadline ``at``."""
         self._items.remove(_ITEM.pack(at, lease_id))
 
     def due(self, now: float, limit: int) -> list[tuple[float, int]]:

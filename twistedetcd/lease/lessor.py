@@ -1,10 +1,9 @@
 """
-The leases (upstream's server/lease/lessor.go).
+The lessor, which grants, renews and expires leases (etcd's server/lease/lessor.go).
 
-There are two kinds of state.  Every member has the same leases, with their TTL, the TTL that remained at the
-last checkpoint, and their keys; only committed entries change these.  Only the leader has, from `promote` to
-`demote`, the time on its own clock at which each lease ends.  Each such period is an *era*; times of another
-era are void, so that a change of leader need not reset a million leases.
+Each lease's TTL, checkpointed remaining TTL and keys are replicated, and only committed entries change them.
+Expiry times exist only on the leader, between `promote` and `demote`.  Each such period is an *era*.  Expiry
+times from another era are ignored, so a leader change does not have to reset every lease.
 """
 
 from __future__ import annotations
@@ -26,25 +25,25 @@ from twistedetcd.schema import LEASE
 from twistedetcd.statistics import Histogram
 
 TTL_MAX_SECONDS = 9_000_000_000
-LOOKED_AT_MAX = 5000  # leases that one search for ended ones goes through
-SPREAD_FROM = 1000  # leases of a new leader: with fewer it does not matter if all end at once
-ENDING_PER_SECOND_MAX = 750  # of those leases; three quarters of what the leader has revoked in a second
+LOOKED_AT_MAX = 5000  # leases examined per expiry scan
+SPREAD_FROM = 1000  # a new leader spreads out expiry times if it has at least this many leases
+ENDING_PER_SECOND_MAX = 750  # expiry rate after spreading; three quarters of the revocation rate limit
 _COUNTED_IN_SLICE = 1000
-_NEVER: Final = 0  # the era of a lease whose time this member has never counted
+_NEVER: Final = 0  # the era of a lease whose expiry this member has never tracked
 
 
 class _Lease:
     """
-    One lease.
+    The TTL and expiry state of one lease.
 
     Attributes:
-        ttl: In seconds, as granted.
-        remaining_ttl: At the last checkpoint; 0 if there was none since it was granted or renewed.
-        noted: Whether there was such a checkpoint, or one is on its way through the log.
-        era: The era in which ``expiry``, ``queued`` and ``checkpoint_at`` hold; negative while a lease
-            granted in it is not counted yet.
-        expiry: When the lease ends.
-        queued: Its time in the `Deadlines`: at or before ``expiry``, so that a renewal need not move it.
+        ttl: The granted TTL in seconds.
+        remaining_ttl: The TTL left at the last checkpoint; 0 if there was none since the grant or renewal.
+        noted: Whether such a checkpoint has been applied or proposed.
+        era: The leadership period in which ``expiry``, ``queued`` and ``checkpoint_at`` are valid; negated
+            until a newly granted lease's countdown starts.
+        expiry: When the lease expires.
+        queued: The lease's time in `Deadlines`; it may precede ``expiry``, so a renewal need not requeue it.
         checkpoint_at: When to check whether it needs a checkpoint; ``None`` if it is too short for one.
     """
 
@@ -64,12 +63,12 @@ class _Lease:
 @implementer(ILessor, ILeaseObservatory)
 class Lessor:
     """
-    All leases of the cluster.
+    Stores the cluster's leases and, on the leader, tracks their expiry.
 
     Args:
-        overlay: Where they are kept.
-        ttl_min_seconds: A shorter TTL is raised to this; the same on all members.
-        checkpoint_seconds: How often the remaining TTL of a long lease is recorded; ``None`` for never.
+        overlay: The backend write buffer in which leases are stored.
+        ttl_min_seconds: Shorter TTLs are raised to this; must be the same on all members.
+        checkpoint_seconds: The interval between checkpoints of a lease's remaining TTL; ``None`` for never.
     """
 
     def __init__(
@@ -83,14 +82,14 @@ class Lessor:
         self.lease_of: Mapping[bytes, int] = self._attached.lease_of
         self.primary = False
         self._era = _NEVER + 1
-        self._extended_to = 0.0  # the TTLs of leases that `promote` found count from then on
+        self._extended_to = 0.0  # the TTLs of leases inherited at `promote` start at this time
         self._expiring = Deadlines()
         self._checkpointing = Deadlines()
         self.granted: list[int] = []
         self.ttls = Histogram(1, 2, 24)
         self.renewed = 0
 
-    # State that is the same on every member.
+    # Replicated state.
 
     def restore(self) -> None:
         for key, value in self._overlay.range(LEASE, b"", None):
@@ -99,13 +98,13 @@ class Lessor:
             except DecodeError as error:
                 raise BackendError(f"the store is damaged at lease {key.hex()}: {error}") from error
             if key != _key(record.ID):
-                raise BackendError(f"the store is damaged: lease {key.hex()} says that it is {record.ID:x}")
+                raise BackendError(f"the store is damaged: lease {key.hex()} has mismatched ID {record.ID:x}")
             ttl = max(record.TTL, self._ttl_min_seconds)
             self._leases[record.ID] = _Lease(record.ID, ttl, record.RemainingTTL)
 
     def become(self, other: Lessor) -> None:
-        """Take over the leases of ``other``, which must not be used afterwards.  Not on a primary."""
-        assert not self.primary, "a primary counts by what it has"
+        """Replace this lessor's leases with those of ``other``, which must not be used afterwards."""
+        assert not self.primary, "demote the lessor before replacing its leases"
         self._leases = other._leases
         self._attached = other._attached
         self.lease_of = other.lease_of
@@ -119,7 +118,7 @@ class Lessor:
 
     def grant(self, lease_id: int, ttl_seconds: int) -> int:
         if lease_id == 0:
-            raise LeaseNotFoundError  # the API has chosen an id; upstream says the same
+            raise LeaseNotFoundError  # as in etcd; the API layer assigns an ID before proposing
         if ttl_seconds > TTL_MAX_SECONDS:
             raise LeaseTTLTooLargeError
         if lease_id in self._leases:
@@ -134,7 +133,7 @@ class Lessor:
 
     def revoke(self, lease_id: int) -> None:
         lease = self._get(lease_id)
-        assert not self._attached.keys(lease_id, 1), "its keys go first"
+        assert not self._attached.keys(lease_id, 1), "delete a lease's keys before revoking it"
         del self._leases[lease_id]
         if lease.era == self._era:
             self._expiring.remove(lease.queued, lease_id)
@@ -182,7 +181,7 @@ class Lessor:
         self.demote()
         self.primary = True
         self._extended_to = now + extend_seconds
-        return self._count_all(now, self._era)
+        return self._schedule_all(now, self._era)
 
     def demote(self) -> None:
         self.primary = False
@@ -190,11 +189,11 @@ class Lessor:
         self._expiring, self._checkpointing = Deadlines(), Deadlines()
         self.granted.clear()
 
-    def _count_all(self, now: float, era: int) -> Work[None]:
+    def _schedule_all(self, now: float, era: int) -> Work[None]:
         leases = self._leases
         space = Spacing(ENDING_PER_SECOND_MAX) if len(leases) >= SPREAD_FROM else None
         found = list(leases.values())
-        endings = yield from in_order((self._promised(lease), lease.id) for lease in found)
+        endings = yield from in_order((self._inherited_expiry(lease), lease.id) for lease in found)
         for number, (expiry, lease_id) in enumerate(endings, 1):
             if self._era != era:
                 return  # this member has lost its leadership since; it may have regained it
@@ -202,16 +201,16 @@ class Lessor:
             if space is not None:
                 expiry = space.put_off(expiry)
             if lease is not None and abs(lease.era) != era:
-                self._count(lease, expiry, now)
+                self._set_expiry(lease, expiry, now)
             if number % _COUNTED_IN_SLICE == 0:
                 yield
 
-    def _promised(self, lease: _Lease) -> float:
-        """When a lease from before `promote` ends, if it is not renewed."""
+    def _inherited_expiry(self, lease: _Lease) -> float:
+        """Return when a lease inherited from the previous leader expires, unless it is renewed."""
         return self._extended_to + (lease.remaining_ttl or lease.ttl)
 
-    def _count(self, lease: _Lease, expiry: float, now: float) -> None:
-        """Set when a lease ends; in one era, ``expiry`` never moves back."""
+    def _set_expiry(self, lease: _Lease, expiry: float, now: float) -> None:
+        """Set a lease's expiry time, which never decreases within one period of leadership."""
         if lease.era != self._era:
             lease.era = self._era
             lease.queued = expiry
@@ -219,13 +218,13 @@ class Lessor:
             self._expiring.add(expiry, lease.id)
         lease.expiry = expiry
         if self._checkpoint_seconds is not None and lease.checkpoint_at is None:
-            self._look_for_checkpoint(lease, now, now + self._checkpoint_seconds)
+            self._schedule_checkpoint(lease, now, now + self._checkpoint_seconds)
 
     def count_granted(self, now: float) -> None:
         for lease_id in self.granted:
             lease = self._leases.get(lease_id)
             if lease is not None and lease.era == -self._era:
-                self._count(lease, now + lease.ttl, now)
+                self._set_expiry(lease, now + lease.ttl, now)
         self.granted.clear()
 
     def renew(self, lease_id: int, now: float) -> int | None:
@@ -235,17 +234,17 @@ class Lessor:
         if self._expiry(lease) <= now:
             return None
         if lease.noted:
-            self._put_off_checkpoint(lease, now)
+            self._postpone_checkpoint(lease, now)
             return None
-        self._count(lease, now + lease.ttl, now)
+        self._set_expiry(lease, now + lease.ttl, now)
         self.renewed += 1
         return lease.ttl
 
-    def _put_off_checkpoint(self, lease: _Lease, now: float) -> None:
-        """Delay the next checkpoint: soon after the reset to 0 that comes now, it would undo the renewal."""
+    def _postpone_checkpoint(self, lease: _Lease, now: float) -> None:
+        """Postpone a lease's next checkpoint, which could otherwise undo the renewal in progress."""
         if lease.era == self._era and lease.checkpoint_at is not None:
             self._checkpointing.remove(lease.checkpoint_at, lease.id)
-            self._look_for_checkpoint(lease, now, now + (self._checkpoint_seconds or 0.0))
+            self._schedule_checkpoint(lease, now, now + (self._checkpoint_seconds or 0.0))
 
     def ended(self, lease_id: int, now: float) -> bool:
         lease = self._leases.get(lease_id)
@@ -259,7 +258,7 @@ class Lessor:
     def _expiry(self, lease: _Lease) -> float:
         if lease.era == self._era:
             return lease.expiry
-        return math.inf if lease.era == -self._era else self._promised(lease)
+        return math.inf if lease.era == -self._era else self._inherited_expiry(lease)
 
     def due(self, now: float, limit: int, again_seconds: float) -> tuple[list[int], bool]:
         ended: list[int] = []
@@ -291,12 +290,12 @@ class Lessor:
                 found.append((lease_id, math.ceil(left)))
                 lease.noted = True
                 used = 0.0
-            self._look_for_checkpoint(lease, now, now + min(interval, interval - used))
+            self._schedule_checkpoint(lease, now, now + min(interval, interval - used))
         return found
 
-    def _look_for_checkpoint(self, lease: _Lease, now: float, at: float) -> None:
+    def _schedule_checkpoint(self, lease: _Lease, now: float, at: float) -> None:
         lease.checkpoint_at = None
-        # Towards its end a lease needs none: under a new leader it lasts longer by less than the interval.
+        # No checkpoint is needed near expiry: a leader change extends the lease by less than the interval.
         if self._checkpoint_seconds is not None and lease.expiry - now > self._checkpoint_seconds:
             lease.checkpoint_at = at
             self._checkpointing.add(at, lease.id)
@@ -316,5 +315,5 @@ class Lessor:
 
 
 def _key(lease_id: int) -> bytes:
-    """Eight bytes; those of a negative id come last."""
+    """Encode a lease ID as an 8-byte backend key; negative IDs sort last."""
     return lease_id.to_bytes(8, "big", signed=True)

@@ -1,4 +1,4 @@
-"""Sorts many leases by when they end, in slices, and spaces these times out."""
+"""Incremental sorting of leases by expiry time, and rate limiting of their expiry."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from itertools import islice
 from twistedetcd.interfaces import Work
 
 RUN = 5000
-"""Leases that are sorted in one slice: some milliseconds."""
+"""Number of leases sorted before yielding to the reactor; this takes a few milliseconds."""
 
 Ending = tuple[float, int]
-"""When a lease ends, and its id."""
+"""A lease's expiry time and ID."""
 
 
 def in_order(leases: Iterable[Ending]) -> Work[Iterator[Ending]]:
     """
-    Sort leases by time, then id.
+    Sort leases incrementally by expiry time, then by ID.
 
     Args:
-        leases: Read in slices, so it must allow for changes between two of them.
+        leases: Consumed in batches, so it must tolerate changes between them.
 
     Returns:
         An iterator over the sorted leases; each step costs little.
@@ -38,17 +38,17 @@ def in_order(leases: Iterable[Ending]) -> Work[Iterator[Ending]]:
 
 class Spacing:
     """
-    Delays times so that no second has too many of them.
+    Postpones lease expiry times to limit how many fall within any one second.
 
     Args:
-        per_second_max: The most times in a second.
+        per_second_max: The maximum number of expiries per second.
     """
 
     def __init__(self, per_second_max: int) -> None:
         self._last: deque[float] = deque(maxlen=per_second_max)
 
     def put_off(self, at: float) -> float:
-        """Return the first free time at or after ``at``; call it with ascending times."""
+        """Return the earliest expiry time from ``at`` that the rate limit allows; pass ascending times."""
         last = self._last
         if len(last) == last.maxlen:
             at = max(at, last[0] + 1.0)
