@@ -150,7 +150,7 @@ class ProblemTests(DiscoveryCase):
     def test_no_service(self) -> None:
         """A record that points to nowhere says that there is no such service (RFC 2782)."""
         self.zone.records[PLAIN] = service(":0")
-        self.assertIn("there are no SRV records of _etcd-server._tcp.example.com", self.refused())
+        self.assertIn("there are no SRV records for _etcd-server._tcp.example.com", self.refused())
 
     def test_server(self) -> None:
         """A server that does not answer, or cannot."""
@@ -159,7 +159,7 @@ class ProblemTests(DiscoveryCase):
         self.assertEqual(
             "no members found by --discovery-srv: error looking up _etcd-server-ssl._tcp.example.com: "
             "the server answered with DNSServerError; "
-            "error looking up _etcd-server._tcp.example.com: no answer in time",
+            "error looking up _etcd-server._tcp.example.com: timed out",
             self.refused(),
         )
 
@@ -168,9 +168,7 @@ class ProblemTests(DiscoveryCase):
         self.zone.failures[TLS] = TimeoutError()
         config = self.discover()
         self.assertEqual(MEMBERS, dict(config.initial_cluster))
-        self.assertEqual(
-            ("error looking up _etcd-server-ssl._tcp.example.com: no answer in time",), config.warnings
-        )
+        self.assertEqual(("error looking up _etcd-server-ssl._tcp.example.com: timed out",), config.warnings)
 
     def test_not_among_them(self) -> None:
         """This member must be one of them."""
@@ -194,7 +192,7 @@ class ProblemTests(DiscoveryCase):
         self.zone.records[PLAIN] += service("mail.example.com:2380")
         config = self.discover()
         self.assertEqual(MEMBERS, dict(config.initial_cluster))
-        start = "a record of _etcd-server._tcp.example.com is passed over: "
+        start = "skipping an SRV record of _etcd-server._tcp.example.com: "
         self.assertEqual(
             (
                 f"{start}error looking up gone.example.com: no such name",
@@ -211,7 +209,7 @@ class ProblemTests(DiscoveryCase):
             self.refused(urls="http://gone.example.com:1"),
         )
         self.assertEqual(
-            "--initial-advertise-peer-urls unix://m1: no SRV record leads to a path",
+            "--initial-advertise-peer-urls unix://m1: SRV discovery needs an http(s) URL",
             self.refused(urls="unix://m1"),
         )
 

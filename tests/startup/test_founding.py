@@ -111,9 +111,9 @@ class FoundTests(SynchronousTestCase):
         check_same_cluster(entrance, entrance.members, entrance.cluster_id)
         error = self.assertRaises(MemberError, check_same_cluster, entrance, entrance.members, 0xABC)
         self.assertEqual(
-            "cluster ID mismatch: --initial-cluster and --initial-cluster-token make cluster "
-            f"{entrance.cluster_id:x}, and at {' '.join(one.peer_urls[0] for one in entrance.members)} there "
-            "is cluster abc",
+            "cluster ID mismatch: --initial-cluster and --initial-cluster-token define cluster "
+            f"{entrance.cluster_id:x}, but {' '.join(one.peer_urls[0] for one in entrance.members)} "
+            "belong to cluster abc; use the same values on all initial members",
             str(error),
         )
 

@@ -224,7 +224,7 @@ class ProblemTests(RegistryCase):
     def test_flags(self) -> None:
         """Flags that cannot be meant are refused before anybody is asked."""
         joins = config("a", "--initial-cluster-state=existing")
-        self.assertIn("is for founders", self.refused(joins, ConfigError))
+        self.assertIn("only bootstraps a cluster", self.refused(joins, ConfigError))
         self.assertIn("--discovery-endpoints: 'r1'", self.refused(config(endpoints="r1"), ConfigError))
         self.assertEqual(0, self.registry.asked)
 

@@ -102,4 +102,4 @@ class SystemResolverTests(NamesCase):
         for _ in range(2):  # IPv4 and IPv6
             self.assertNoResult(found)
             self.clock.advance(sum(TIMEOUTS_SECONDS))
-        self.assertIn("no answer in time", self.failureResultOf(found, ConfigError).getErrorMessage())
+        self.assertIn("timed out", self.failureResultOf(found, ConfigError).getErrorMessage())

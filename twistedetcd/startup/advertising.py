@@ -1,9 +1,8 @@
 """
-The address that a new member advertises if it listens on all and was told none: that of the default route.
+The default advertised peer address of a new member that listens on 0.0.0.0.
 
-So it is with etcd.  Nothing is sent to find it.  A member that has data keeps the address of its first start.
-
-With care: the address; the member's id is made of it.
+As in etcd, this is the address of the default route's interface; finding it sends no packets.  The member ID
+is derived from it, so a member that has data keeps the address from its first start.
 """
 
 from __future__ import annotations
@@ -23,25 +22,25 @@ from twistedetcd.config.flagtable import PEER_URL
 from twistedetcd.telling import tell
 
 ROUTES = "/proc/net/route"
-"""Linux's table of IPv4 routes; numbers are hexadecimal, addresses among them in the machine's byte order."""
+"""Linux's IPv4 routing table; addresses are hexadecimal, in host byte order."""
 _SIOCGIFADDR = 0x8915  # netdevice(7)
 _IFREQ = struct.Struct("16sH2x4s16x")  # a name; then the family, the port and the address of a sockaddr_in
 _log = Logger()
 
 
 def tells_no_address(config: Config) -> bool:
-    """Whether a member listens for others on all addresses, and advertises what nobody else reaches."""
+    """Return whether a member listens for peers on 0.0.0.0 but advertises the default localhost URL."""
     host = address(config.listen_peer_urls[0]).host
     return host == "0.0.0.0" and config.initial_advertise_peer_urls == (PEER_URL,)
 
 
 def with_address(config: Config, find: Callable[[], str]) -> Config:
     """
-    Have a member that `tells_no_address` advertise what ``--initial-cluster`` says, or else the machine's.
+    Replace a defaulted advertised peer URL with the ``--initial-cluster`` entry or the machine's address.
 
     Args:
-        config: The member's.
-        find: Returns the address; raises OSError if there is none, and the member stays as it is.
+        config: The member's configuration; returned unchanged unless `tells_no_address` is true.
+        find: Returns the machine's address.  If it raises OSError, the configuration is left unchanged.
     """
     if not tells_no_address(config):
         return config
@@ -62,10 +61,10 @@ def with_address(config: Config, find: Callable[[], str]) -> Config:
 
 def default_host() -> str:
     """
-    Return the IPv4 address of the interface that the default route leads through.
+    Return the IPv4 address of the default route's interface.
 
     Raises:
-        OSError: There is no such route, or the interface has no address, or the system does not say so.
+        OSError: There is no default route, its interface has no address, or the routing table is unreadable.
     """
     with (
         open(ROUTES, encoding="ascii") as table,

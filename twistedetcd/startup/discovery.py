@@ -1,9 +1,8 @@
 """
-The founders of a cluster, or where its members listen for clients, from the SRV records of a domain.
+DNS SRV discovery of a cluster's initial members and client endpoints.
 
-Yours to change: what operators are told when something is wrong.
-With care: which records count; founders that see other members found other clusters.
-Never: a protocol of our own to look anything up.
+All initial members must select the same records; otherwise they bootstrap different clusters.  Lookups are
+left to the system resolver and `twisted.names`.
 """
 
 from __future__ import annotations
@@ -37,11 +36,11 @@ from twistedetcd.errors import ConfigError
 from twistedetcd.peers.names import Names
 
 SERVICES = (("etcd-server-ssl", "https"), ("etcd-server", "http"))
-"""The services that are looked up, each with the scheme that its records stand for."""
+"""The SRV service names for peers, each with its URL scheme."""
 CLIENT_SERVICES = (("etcd-client-ssl", "https"), ("etcd-client", "http"))
-"""The same for clients."""
+"""The SRV service names for clients, each with its URL scheme."""
 RESOLV_CONF = "/etc/resolv.conf"
-TIMEOUTS_SECONDS = (1, 3, 6)  # of the attempts of one lookup
+TIMEOUTS_SECONDS = (1, 3, 6)  # for successive attempts of one lookup
 
 _ADDRESSES: Mapping[int, tuple[Any, int]] = {dns.A: (dns.Record_A, 4), dns.AAAA: (dns.Record_AAAA, 6)}
 _FAILURES = (DomainError, ResolverError)
@@ -50,7 +49,7 @@ _NO_SUCH_NAME = (DNSNameError, AuthoritativeDomainError)
 
 
 class Place(NamedTuple):
-    """The address that a member listens at."""
+    """The host and port on which a member listens."""
 
     host: str
     port: int
@@ -58,11 +57,11 @@ class Place(NamedTuple):
 
 class Listed(NamedTuple):
     """
-    Where a member listens for clients, and whose turn it is, as SRV records say (RFC 2782).
+    A client endpoint from an SRV record, with its priority and weight (RFC 2782).
 
     Attributes:
         scheme: http or https.
-        priority: A member with a higher number is for when those with lower ones are not reached.
+        priority: Endpoints with a higher number are used only if those with lower ones are unreachable.
         weight: The share of clients among members of one priority.
     """
 
@@ -74,28 +73,27 @@ class Listed(NamedTuple):
 
 
 class _LookupError(Exception):
-    """A name could not be looked up; the text says which, and why."""
+    """A DNS lookup failed."""
 
 
-class _NothingThereError(_LookupError):
-    """The name was looked up, and has no such records."""
+class _NoRecordsError(_LookupError):
+    """A DNS name does not exist, or has no records of the requested type."""
 
 
 async def discover(config: Config, resolver: IResolver) -> Config:
     """
-    Look up the members that found the cluster.
+    Discover the cluster's initial members from SRV records.
 
-    To be called before `twistedetcd.startup.founding`, if there is a ``discovery_srv``, and only by a member
-    that has no log yet.
+    Call this before `twistedetcd.startup.founding`, only if ``discovery_srv`` is set and there is no WAL.
 
     Args:
-        config: This member's.
-        resolver: As `twisted.names` has them.
+        config: This member's configuration.
+        resolver: A `twisted.names` resolver.
 
     Returns:
-        The same, with ``initial_cluster`` filled in.  This member's own URLs are there, and in
-        ``initial_advertise_peer_urls``, as the records spell them; founders must agree on the letters, for
-        ids are made of them.  ``warnings`` names the records passed over, since other founders may use them.
+        The configuration with ``initial_cluster`` filled in.  This member's URLs, there and in
+        ``initial_advertise_peer_urls``, use the records' spelling, because every member derives IDs from that
+        text.  ``warnings`` lists skipped records, which other members may have used.
 
     Raises:
         ConfigError: No members were found, or this one is not among them.
@@ -105,12 +103,12 @@ async def discover(config: Config, resolver: IResolver) -> Config:
 
 async def discover_members(domain: str, name: str, resolver: IResolver) -> list[Listed]:
     """
-    Look up where the members of a cluster listen for clients.
+    Discover a cluster's client endpoints from SRV records.
 
     Args:
-        domain: What ``--discovery-srv`` says.
-        name: What ``--discovery-srv-name`` says.
-        resolver: As `twisted.names` has them.
+        domain: The value of ``--discovery-srv``.
+        name: The value of ``--discovery-srv-name``.
+        resolver: A `twisted.names` resolver.
 
     Raises:
         ConfigError: There are no members.
@@ -132,10 +130,10 @@ async def discover_members(domain: str, name: str, resolver: IResolver) -> list[
 
 def system_resolver(reactor: Any) -> IResolver:
     """
-    Return a resolver that finds addresses as the system does, and all else at its name servers.
+    Return a resolver that uses ``getaddrinfo`` for addresses and the system's name servers for other records.
 
     Raises:
-        ConfigError: The system names no name server.
+        ConfigError: resolv.conf is unreadable or lists no name server.
     """
     try:
         with open(RESOLV_CONF, encoding="ascii", errors="replace") as file:
@@ -144,17 +142,17 @@ def system_resolver(reactor: Any) -> IResolver:
         raise ConfigError(f"cannot read {RESOLV_CONF}: {error.strerror}") from error
     servers = [(words[1], dns.PORT) for words in lines if words[:1] == ["nameserver"] and len(words) > 1]
     if not servers:
-        raise ConfigError(f"{RESOLV_CONF} names no name server")
-    # Twisted's own reader of that file would read it again every minute.
+        raise ConfigError(f"{RESOLV_CONF} lists no name server; SRV discovery needs a nameserver line")
+    # Pass the servers explicitly: Twisted would otherwise reread the file every minute.
     return SystemResolver(reactor, Names(reactor), Resolver(servers=servers, reactor=reactor), Search(lines))
 
 
 class Search:
     """
-    The search for a name that may lack its domain, as in resolv.conf(5).
+    Expands unqualified names using the search domains and ``ndots`` option of resolv.conf(5).
 
     Args:
-        lines: That file's, each as its words.
+        lines: The file's lines, each split into words.
     """
 
     def __init__(self, lines: Iterable[Sequence[str]]) -> None:
@@ -167,7 +165,7 @@ class Search:
                 self._dots = next((int(one[6:]) for one in words if _NDOTS.fullmatch(one)), self._dots)
 
     def names(self, name: str) -> list[str]:
-        """What ``name`` may stand for, the first to be asked for in front."""
+        """Return the candidate DNS names for ``name``, in query order."""
         if name.endswith("."):
             return [name]
         longer = [f"{name}.{domain.strip('.')}" for domain in self._domains if domain.strip(".")]
@@ -177,13 +175,13 @@ class Search:
 @implementer(IResolver)
 class SystemResolver(ResolverBase):
     """
-    Finds addresses as the system does, with its table of hosts, and all else at name servers.
+    A resolver that uses ``getaddrinfo`` for A and AAAA records, and DNS queries for all others.
 
     Args:
-        reactor: For time limits.
-        names: Asks the system.
-        servers: Asks the name servers.
-        search: What names may stand for; the system knows that itself.
+        reactor: Schedules timeouts.
+        names: Resolves addresses, honouring the hosts file.
+        servers: Queries the name servers.
+        search: Applies search domains to DNS queries; ``getaddrinfo`` does so itself.
     """
 
     def __init__(self, reactor: Any, names: Names, servers: Any, search: Search) -> None:
@@ -194,7 +192,7 @@ class SystemResolver(ResolverBase):
         self._search = search
 
     def _lookup(self, name: bytes, cls: int, type: int, timeout: Sequence[int] | None) -> Deferred[Any]:
-        """Called by all methods of an `IResolver`."""
+        """Dispatch a query by record type; every `IResolver` method calls this."""
         seconds = timeout or TIMEOUTS_SECONDS
         if type not in _ADDRESSES:
             return Deferred.fromCoroutine(self._ask(name.decode(), cls, type, seconds))
@@ -227,21 +225,21 @@ class _Discovery:
         self._config = config
         self._records = _Records(resolver)
         self._advertised: dict[Place, str] = {}
-        """This member's URLs, by every address that they lead to."""
+        """This member's advertised URLs, keyed by each address that they resolve to."""
         self._spelled: dict[str, str] = {}
-        """Those of these URLs that a record leads to, as the record spells them."""
+        """Maps an advertised URL to its spelling in the matching SRV record."""
         self._members: dict[str, list[str]] = {}
         self._names = (name for number in count() if (name := str(number)) != config.name)
-        """Names for the other members until they publish their own, once they have started."""
+        """Placeholder names for the other members, until they publish their own."""
         self._missing: list[str] = []
-        """Services that the domain does not have; one of the two is enough."""
+        """Errors for SRV services that the domain lacks; only one of the two is required."""
         self._problems: list[str] = []
 
     async def run(self) -> Config:
         config = self._config
         for url in config.initial_advertise_peer_urls:
             if urlsplit(url).scheme not in ("http", "https"):
-                raise ConfigError(f"--initial-advertise-peer-urls {url}: no SRV record leads to a path")
+                raise ConfigError(f"--initial-advertise-peer-urls {url}: SRV discovery needs an http(s) URL")
             try:
                 places = await self._records.places(Place(*address(url)[:2]))
             except _LookupError as error:
@@ -266,12 +264,12 @@ class _Discovery:
         )
 
     async def _add_members(self, service: str, scheme: str) -> None:
-        """Add the members of one service, if the domain has it."""
+        """Add the members listed in one service's SRV records, if there are any."""
         config = self._config
         name = _record(service, config.discovery_srv_name, config.discovery_srv)
         try:
             services = await self._records.services(name)
-        except _NothingThereError as error:
+        except _NoRecordsError as error:
             self._missing.append(str(error))
             return
         except _LookupError as error:
@@ -281,12 +279,12 @@ class _Discovery:
             try:
                 places = await self._records.places(target)
             except _LookupError as error:
-                self._problems.append(f"a record of {name} is passed over: {error}")
+                self._problems.append(f"skipping an SRV record of {name}: {error}")
                 continue
             self._add(name, _url(scheme, target), places)
 
     def _add(self, name: str, url: str, places: Iterable[Place]) -> None:
-        """Add a member, or one more URL of this one."""
+        """Add a discovered peer URL, either as another member or as one of the local member's URLs."""
         advertised = next((self._advertised[place] for place in places if place in self._advertised), None)
         if advertised is None:
             self._members[next(self._names)] = [url]
@@ -300,32 +298,28 @@ class _Discovery:
 
 
 class _Records:
-    """What a resolver knows."""
+    """SRV and address lookups on a resolver, with uniform errors."""
 
     def __init__(self, resolver: IResolver) -> None:
         self._resolver: Any = IResolver(resolver)
 
     async def services(self, name: str) -> list[tuple[int, Place, int]]:
-        """
-        A service's records: priority, place and weight.
-
-        Their order does not depend on the server.
-        """
+        """Return the priority, target and weight of each SRV record, in a deterministic order."""
         records = await self._lookup(self._resolver.lookupService, name, dns.SRV)
         found = {
             (each.priority, Place(str(each.target).rstrip("."), each.port), each.weight) for each in records
         }
         services = [service for service in sorted(found) if service[1].host]
         if not services:
-            raise _NothingThereError(f"there are no SRV records of {name}")
+            raise _NoRecordsError(f"there are no SRV records for {name}")
         return services
 
     async def places(self, place: Place) -> list[Place]:
-        """Every address that a place has."""
+        """Resolve a host and port to all of its IPv4 and IPv6 addresses."""
         try:
             return [Place(str(ip_address(place.host)), place.port)]
         except ValueError:
-            pass  # a name
+            pass  # a hostname, not an IP address
         places: list[Place] = []
         problems: list[_LookupError] = []
         for look_up, kind in (
@@ -339,17 +333,17 @@ class _Records:
             else:
                 places += [Place(str(ip_address(each.address)), place.port) for each in records]
         if not places:
-            raise problems[0] if problems else _NothingThereError(f"{place.host} has no address")
+            raise problems[0] if problems else _NoRecordsError(f"{place.host} has no address")
         return places
 
     async def _lookup(self, look_up: Any, name: str, kind: int) -> list[Any]:
-        """The records of one kind that a name has, or the name that it is an alias of."""
+        """Return a name's DNS records of one type, including those reached through a CNAME."""
         try:
             answers, _, _ = await look_up(name, TIMEOUTS_SECONDS)
         except _NO_SUCH_NAME as error:
-            raise _NothingThereError(f"error looking up {name}: no such name") from error
+            raise _NoRecordsError(f"error looking up {name}: no such name") from error
         except TimeoutError as error:
-            raise _LookupError(f"error looking up {name}: no answer in time") from error
+            raise _LookupError(f"error looking up {name}: timed out") from error
         except DNSLookupError as error:
             raise _LookupError(f"error looking up {name}: {' '.join(error.args)}") from error
         except _FAILURES as error:

@@ -1,8 +1,8 @@
 """
-Makes a new member part of a cluster: it founds one with others, or joins an existing one.
+Determines a new member's identity, when it bootstraps a cluster or joins an existing one.
 
-Founders compute the same ids, each for itself, from flags that must be the same for all of them.  A member
-that joins was added to the cluster before, with its peer URLs, and takes over the id that it has there.
+Initial members independently compute the same IDs from flags that must match on all of them.  A joining
+member must already have been added with its peer URLs, and adopts the ID that the cluster assigned.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from twistedetcd.errors import ConfigError, MemberError
 
 
 class Entrance(NamedTuple):
-    """A member and the cluster that it becomes part of."""
+    """A new member's identity, with the membership and ID of its cluster."""
 
     ourselves: Member
     """This member, as in ``members``."""
@@ -28,11 +28,10 @@ class Entrance(NamedTuple):
 
 def found(config: Config) -> Entrance:
     """
-    Found a cluster of the members that ``--initial-cluster`` names.
+    Compute the member and cluster IDs for bootstrapping the cluster given by ``--initial-cluster``.
 
     Raises:
-        ConfigError: This member is not among them, or not with the URLs that it advertises, or two of them
-            have a URL in common.
+        ConfigError: This member is not listed with its advertised URLs, or two members share a URL.
     """
     _check_named(config)
     _check_advertised(config)
@@ -48,11 +47,11 @@ def found(config: Config) -> Entrance:
 
 def check_new(entrance: Entrance, members: Sequence[Member]) -> None:
     """
-    Refuse to start a member anew after its data is lost: it may have voted already.
+    Refuse to bootstrap a member again after it has lost its data, because it may already have voted.
 
     Args:
-        entrance: What `found` returned, or `join` is about to return.
-        members: The members, as one of them lists them.
+        entrance: This member's identity, from `found` or `join`.
+        members: The membership reported by a running member.
 
     Raises:
         MemberError: This member was part of the cluster before.
@@ -67,39 +66,37 @@ def check_new(entrance: Entrance, members: Sequence[Member]) -> None:
 
 def check_same_cluster(entrance: Entrance, members: Sequence[Member], number: int) -> None:
     """
-    Refuse to found a cluster where another one runs: its members would never talk to this one.
+    Refuse to bootstrap if the listed peers belong to a different cluster, which would reject this member.
 
     Args:
-        entrance: What `found` returned.
+        entrance: This member's identity, from `found`.
         members: The members of the running cluster.
-        number: Its id.
+        number: The running cluster's ID.
 
     Raises:
-        MemberError: The running cluster is another one.
+        MemberError: The cluster IDs differ.
     """
     if number != entrance.cluster_id:
         raise MemberError(
-            f"cluster ID mismatch: --initial-cluster and --initial-cluster-token make cluster "
-            f"{entrance.cluster_id:x}, and at {' '.join(url for one in members for url in one.peer_urls)} "
-            f"there is cluster {number:x}"
+            f"cluster ID mismatch: --initial-cluster and --initial-cluster-token define cluster "
+            f"{entrance.cluster_id:x}, but {' '.join(url for one in members for url in one.peer_urls)} "
+            f"belong to cluster {number:x}; use the same values on all initial members"
         )
 
 
 def join(config: Config, members: Sequence[Member], number: int) -> Entrance:
     """
-    Join an existing cluster.
+    Validate ``--initial-cluster`` against a running cluster and return this member's identity in it.
 
     Args:
-        config: This member's; ``--initial-cluster`` must name this one, and all members of the cluster but
-            those that have not started yet: they may have been added after it was written.
-        members: The members, as one of them lists them; this one is among them.
-        number: The cluster's id, from the same source.
+        config: This member's configuration.  ``--initial-cluster`` must list this member and every started
+            one; unstarted members may have been added since the flag was written.
+        members: The membership reported by a running member, including this member.
+        number: The cluster ID from the same response.
 
     Raises:
-        ConfigError: This member is not among those that ``--initial-cluster`` names, or two of those have a
-            URL in common.
-        MemberError: ``--initial-cluster`` does not name the members of the cluster, or this one has been
-            part of it before.
+        ConfigError: ``--initial-cluster`` omits this member or lists a URL twice.
+        MemberError: ``--initial-cluster`` does not match the cluster, or this member has started before.
     """
     _check_named(config)
     _check_distinct(config)

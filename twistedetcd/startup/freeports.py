@@ -1,4 +1,4 @@
-"""The ports of client URLs with port 0: the system chooses them, and then all are told which they are."""
+"""Allocation of ephemeral ports for client URLs that specify port 0."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from twistedetcd.errors import MemberError
 
 def with_free_ports(config: Config) -> tuple[Config, list[socket.socket]]:
     """
-    Choose the ports that ``--listen-client-urls`` leaves to the system.
+    Allocate a free port for each ``--listen-client-urls`` entry with port 0.
 
-    An URL of ``--advertise-client-urls`` with port 0 gets that of the same URL, or else the first one.
+    An ``--advertise-client-urls`` entry with port 0 gets the identical listen URL's port, or else the first.
 
     Returns:
-        The configuration with them, and sockets that keep them free until it is time to listen there.
+        The updated configuration, and sockets that reserve the ports until the member listens on them.
 
     Raises:
         MemberError: There is no free port.
@@ -43,7 +43,7 @@ def with_free_ports(config: Config) -> tuple[Config, list[socket.socket]]:
     if not chosen:
         return config, kept
 
-    def told(url: str) -> str:
+    def advertised(url: str) -> str:
         if url in chosen:
             return chosen[url]
         asks = not address(url).port and not address(url).path
@@ -51,8 +51,8 @@ def with_free_ports(config: Config) -> tuple[Config, list[socket.socket]]:
 
     return dataclasses.replace(
         config,
-        listen_client_urls=_each(chosen.get(url, url) for url in config.listen_client_urls),
-        advertise_client_urls=_each(told(url) for url in config.advertise_client_urls),
+        listen_client_urls=_sorted_unique(chosen.get(url, url) for url in config.listen_client_urls),
+        advertise_client_urls=_sorted_unique(advertised(url) for url in config.advertise_client_urls),
     ), kept
 
 
@@ -60,6 +60,6 @@ def _with_port(url: str, port: int) -> str:
     return f"{url.removesuffix('/').removesuffix(':0')}:{port}"
 
 
-def _each(urls: Iterable[str]) -> tuple[str, ...]:
-    """In order, each once, as ``Config`` has them."""
+def _sorted_unique(urls: Iterable[str]) -> tuple[str, ...]:
+    """Return the URLs sorted and deduplicated, as ``Config`` stores them."""
     return tuple(sorted(set(urls)))

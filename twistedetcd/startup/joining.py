@@ -1,13 +1,9 @@
 """
-Asks the running members what a new one must know before it writes anything to its disk.
+Queries that a new member sends to its peers before it writes anything to disk.
 
-A member that joins learns the members and the cluster version.  One that founds a cluster with others finds
-out whether it was part of the cluster before: then its data is lost, and it must not begin anew.  The members
-are asked by HTTP at their peer URLs, where etcd's members answer the same: all of them at once, since any may
-be silent.
-
-Yours to change: how a refusal is worded; how long to wait.
-Never: to go on without an answer that is needed.
+A joining member fetches the membership and the cluster version, and does not start without them.  A
+bootstrapping member checks whether it has run before, in which case its data is lost and it must not start.
+Peers are queried over HTTP at etcd's peer endpoints, all concurrently, because any of them may be down.
 """
 
 from __future__ import annotations
@@ -33,21 +29,21 @@ from twistedetcd.startup.founding import Entrance, check_new, check_same_cluster
 
 ANSWER_SECONDS = 3.0
 """
-How long to wait for an answer that may be missing: a proxy takes connections for founders that are not up.
-A member far away needs two seconds, with four round trips of half a second for TCP, TLS and HTTP.
+Timeout for optional peer queries, since a proxy may accept connections for a member that is not up yet.
+A distant member needs two seconds: four round trips of half a second for TCP, TLS and HTTP.
 """
 CLUSTER_ID = "x-etcd-cluster-id"
 MEMBERS_MAX = 1000
-"""No cluster has more: an answer with more is rejected."""
+"""Maximum number of members accepted in a peer's ``/members`` response."""
 _log = Logger()
 
 _T = TypeVar("_T")
 Get = Callable[[str], Coroutine[Any, Any, Page]]
-"""Gets a URL; raises `UnreachedError`."""
+"""Performs an HTTP GET of a URL; raises `UnreachedError` on failure."""
 
 
 def must_ask(config: Config, files: IFiles) -> bool:
-    """Whether a member is new, and must learn something before it is opened, of others or of its machine."""
+    """Return whether a member is new and needs peer queries, discovery or address detection to start."""
     joins, others = config.initial_cluster_state == "existing", len(config.initial_cluster) > 1
     discovers = bool(config.discovery_srv or config.discovery_token)
     return (joins or others or discovers or tells_no_address(config)) and is_new(config, files)
@@ -55,38 +51,37 @@ def must_ask(config: Config, files: IFiles) -> bool:
 
 async def enter(config: Config, get: Get, clock: IReactorTime) -> Entrance | None:
     """
-    Prepare the first start of a member.
+    Query the other members and validate the configuration before a member's first start.
 
     Args:
-        config: The member's.
-        get: Asks the other members.
-        clock: For `ANSWER_SECONDS`.
+        config: The member's configuration.
+        get: Performs HTTP requests to peer URLs.
+        clock: Schedules timeouts.
 
     Returns:
-        Its place in the cluster, if it joins one.
+        The member's identity if it joins an existing cluster; ``None`` if it bootstraps a new one.
 
     Raises:
-        ConfigError: The flags do not name this member.
-        MemberError: No member answers; or the members are not those that the flags name, or of another
-            cluster, or the cluster version is not supported here; or this member has been part of the cluster
-            before.
+        ConfigError: ``--initial-cluster`` does not list this member.
+        MemberError: No member of the existing cluster responds, its membership or ID does not match the
+            flags, its version is unsupported, or this member has started before.
     """
     if config.initial_cluster_state == "existing":
         return await _join(config, get, clock)
-    await _found(config, get, clock)
+    await _check_bootstrap(config, get, clock)
     return None
 
 
-async def _found(config: Config, get: Get, clock: IReactorTime) -> None:
-    """Refuse to found a cluster if any member that answers in time gives a reason."""
+async def _check_bootstrap(config: Config, get: Get, clock: IReactorTime) -> None:
+    """Refuse to bootstrap if a peer belongs to another cluster or knows this member as already started."""
     founding = found(config)
-    get = _briefly(get, clock)
+    get = _with_timeout(get, clock)
 
     async def ask(urls: Sequence[str]) -> None:
         try:
             members, number = await _members(urls, get)
-        except UnreachedError as error:  # it does not run yet, as expected of a new cluster
-            _log.info("A member does not say who the others are: {reason}", reason=str(error))
+        except UnreachedError as error:  # not running yet, which is normal during bootstrap
+            _log.info("could not fetch the member list from a peer: {reason}", reason=str(error))
             return
         check_new(founding, members)
         check_same_cluster(founding, members, number)
@@ -104,7 +99,7 @@ async def _join(config: Config, get: Get, clock: IReactorTime) -> Entrance:
         ) from error
     entrance = join(config, members, number)
     clusters: list[Version | None] = []
-    get = _briefly(get, clock)
+    get = _with_timeout(get, clock)
 
     async def ask(urls: Sequence[str]) -> None:
         clusters.append(await _cluster_version(urls, get))
@@ -116,29 +111,24 @@ async def _join(config: Config, get: Get, clock: IReactorTime) -> Entrance:
 
 
 def _others(config: Config) -> list[Sequence[str]]:
-    """The URLs of each other member."""
+    """Return the peer URLs of each other member in ``--initial-cluster``."""
     return [urls for name, urls in sorted(config.initial_cluster.items()) if name != config.name]
 
 
-def _briefly(get: Get, clock: IReactorTime) -> Get:
-    """Wait for no page longer than `ANSWER_SECONDS`."""
+def _with_timeout(get: Get, clock: IReactorTime) -> Get:
+    """Wrap an HTTP GET function with a timeout of `ANSWER_SECONDS`."""
 
-    def too_late(result: object, seconds: float) -> Failure:
-        return Failure(UnreachedError(f"no answer within {seconds:g} s"))
+    def timed_out(result: object, seconds: float) -> Failure:
+        return Failure(UnreachedError(f"no response within {seconds:g} s"))
 
-    async def get_briefly(url: str) -> Page:
-        return await Deferred.fromCoroutine(get(url)).addTimeout(ANSWER_SECONDS, clock, too_late)
+    async def get_with_timeout(url: str) -> Page:
+        return await Deferred.fromCoroutine(get(url)).addTimeout(ANSWER_SECONDS, clock, timed_out)
 
-    return get_briefly
+    return get_with_timeout
 
 
 async def _all(asking: Sequence[Coroutine[Any, Any, None]]) -> None:
-    """
-    Do all of it at the same time.
-
-    Raises:
-        Exception: The first that is raised; the others are not waited for.
-    """
+    """Run coroutines concurrently; on the first exception, cancel the others and re-raise it."""
     asked = [Deferred.fromCoroutine(one) for one in asking]
     try:
         await gatherResults(asked, consumeErrors=True)
@@ -151,13 +141,13 @@ async def _all(asking: Sequence[Coroutine[Any, Any, None]]) -> None:
 
 async def _first(urls: Sequence[str], ask: Callable[[str], Coroutine[Any, Any, _T]]) -> _T:
     """
-    Ask at several URLs at the same time; the first answer counts.
+    Query several URLs concurrently and return the first successful response.
 
     Raises:
-        UnreachedError: None of them gives one; the text says why for each.
+        UnreachedError: All queries failed; the message gives the reason for each URL.
     """
     if not urls:
-        raise UnreachedError("there are no others")
+        raise UnreachedError("no other member's peer URL is configured")
     try:
         _, answer = await race([Deferred.fromCoroutine(ask(url)) for url in urls])
     except FailureGroup as group:
@@ -171,7 +161,7 @@ async def _first(urls: Sequence[str], ask: Callable[[str], Coroutine[Any, Any, _
 
 
 async def _members(urls: Sequence[str], get: Get) -> tuple[list[Member], int]:
-    """The members and the cluster's id, from the first URL that answers."""
+    """Return the member list and cluster ID from the first URL that responds."""
 
     async def ask(url: str) -> tuple[list[Member], int]:
         return _read_members(await get(f"{url}/members"))
@@ -185,24 +175,24 @@ def _read_members(page: Page) -> tuple[list[Member], int]:
         members = [Member.from_fields(one) for one in found]
         number = int(page.headers.get(CLUSTER_ID, ""), 16)
     except (ValueError, TypeError, RecursionError) as error:
-        raise UnreachedError(f"what it answers is not a list of members: {error!a}") from error
+        raise UnreachedError(f"the /members response is not a list of members: {error!a}") from error
     if not 0 < len(members) <= MEMBERS_MAX:
-        raise UnreachedError(f"it names {len(members)} members")
+        raise UnreachedError(f"the /members response lists {len(members)} members, not 1 to {MEMBERS_MAX}")
     return members, number
 
 
 async def _cluster_version(urls: Sequence[str], get: Get) -> Version | None:
-    """The cluster version, as far as the member at ``urls`` knows; ``None`` if it does not say."""
+    """Return the cluster version reported by the member at ``urls``, or ``None`` if the query fails."""
 
     async def ask(url: str) -> Version:
         page = await get(f"{url}/version")
         try:
             return Version.parse(str(json.loads(page.body)["etcdcluster"]))
         except (ValueError, TypeError, LookupError, RecursionError) as error:
-            raise UnreachedError(f"what it answers has no version: {error!a}") from error
+            raise UnreachedError(f"the /version response has no valid cluster version: {error!a}") from error
 
     try:
         return await _first(urls, ask)
     except UnreachedError as error:
-        _log.info("A member does not say the cluster's version: {reason}", reason=str(error))
+        _log.info("could not fetch the cluster version from a peer: {reason}", reason=str(error))
         return None

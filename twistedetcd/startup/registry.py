@@ -1,11 +1,9 @@
 """
-The founders of a cluster, who find each other by a token in the registry that an existing etcd keeps.
+etcd's v3 discovery: initial members find each other under a token in an existing etcd cluster.
 
-Somebody has put their number there.  Each founder adds itself, and waits until there are so many; if more
-come, the first ones count.  Keys and values are those of etcd's v3 discovery, so its members may take part.
-
-Yours to change: what operators are told when something is wrong.
-With care: which registrations count; founders that see other members found other clusters.
+The operator stores the cluster size there.  Each member registers and waits until that many have done so.
+Only the earliest registrations count, and all members must select the same ones, or they bootstrap different
+clusters.  Keys and values match etcd's, so etcd members can take part.
 """
 
 from __future__ import annotations
@@ -38,42 +36,42 @@ from twistedetcd.telling import tell
 
 PREFIX = "/_etcd/registry"
 DOUBLINGS_MAX = 8
-"""Of the pause after a failure; it begins with two seconds."""
+"""The cap on exponential retry backoff, as a power of two seconds; the first delay is two seconds."""
 MESSAGE_BYTES_MAX = 4 << 20
-"""The longest answer that is taken from a registry, which may be a stranger's."""
+"""Maximum size of a response from the discovery service, which may be run by a third party."""
 _SIZE = re.compile(r"\+?0*([1-9][0-9]{0,8})", re.ASCII)
 _log = Logger()
 
 
 async def register(config: Config, dial: Dial, clock: IReactorTime) -> Config:
     """
-    Register a founder, and wait for the others, however long they take.
+    Register with the discovery service and wait indefinitely for the other initial members.
 
-    To be called before `twistedetcd.startup.founding`, if there is a ``discovery_token``, and only by a
-    member that has no log yet.  One that is registered already goes on waiting.
+    Call this before `twistedetcd.startup.founding`, only if ``discovery_token`` is set and there is no WAL.
+    A member that is already registered resumes waiting.
 
     Args:
-        config: This member's.
-        dial: Connects to the etcd that keeps the registry.
-        clock: For timeouts and pauses.
+        config: This member's configuration.
+        dial: Connects to the discovery service.
+        clock: Schedules timeouts and retries.
 
     Returns:
-        The same, with ``initial_cluster`` filled in.  The token is also the ``initial_cluster_token``: the
-        founders' ids are made of it.
+        The configuration with ``initial_cluster`` filled in.  The discovery token becomes the
+        ``initial_cluster_token``, from which member IDs are derived.
 
     Raises:
-        ConfigError: The flags cannot be used.
-        MemberError: The registry does not expect this member, or what it holds is no cluster.
+        ConfigError: The discovery flags are invalid.
+        MemberError: The cluster is full, authentication failed, or the discovery data is invalid.
     """
     if config.initial_cluster_state != "new":
-        raise ConfigError("--discovery-token is for founders: a member that joins needs --initial-cluster")
+        raise ConfigError("--discovery-token only bootstraps a cluster; to join one, use --initial-cluster")
     user, _, password = config.discovery_user.partition(":")
     try:
         channel = NetworkChannel(
             config.discovery_endpoints,
             dial,
             clock,
-            lambda: 0.5,  # few founders need not be kept apart
+            lambda: 0.5,  # so few clients need no jitter
             user=user,
             password=config.discovery_password or password,
             call_seconds=config.discovery_request_timeout_seconds,
@@ -81,22 +79,22 @@ async def register(config: Config, dial: Dial, clock: IReactorTime) -> Config:
     except ValueError as error:
         raise ConfigError(f"--discovery-endpoints: {error}") from error
     try:
-        return await _Founder(config, channel, clock).found()
+        return await _Registration(config, channel, clock).found()
     finally:
         channel.close()
 
 
 def registry_dialer(config: Config, reactor: Any) -> Dialer:
     """
-    Return what connects to the registry, as the ``--discovery-`` flags say.
+    Return a dialer for the discovery service, configured by the ``--discovery-*`` flags.
 
     Raises:
-        ConfigError: The files of TLS cannot be used.
+        ConfigError: The TLS files cannot be loaded.
     """
     cert_file, key_file, ca_file = config.discovery_cert, config.discovery_key, config.discovery_cacert
     skip_verify = config.discovery_insecure_skip_tls_verify
     tls = None
-    # With etcd, too, any of the others overrules --discovery-insecure-transport, which is the default.
+    # As in etcd, any TLS flag overrides --discovery-insecure-transport, which is on by default.
     if cert_file or key_file or ca_file or skip_verify or not config.discovery_insecure_transport:
         tls = TLSOptions(
             cert_file=cert_file,
@@ -118,37 +116,37 @@ def registry_dialer(config: Config, reactor: Any) -> Dialer:
         raise ConfigError(f"--discovery-cert, --discovery-key, --discovery-cacert: {error}") from error
 
 
-class _Founder:
+class _Registration:
     def __init__(self, config: Config, channel: IChannel, clock: IReactorTime) -> None:
         self._config = config
         self._channel = channel
         self._clock = clock
-        home = normpath(f"{PREFIX}/{config.discovery_token}")  # as etcd has it, which cleans paths
+        home = normpath(f"{PREFIX}/{config.discovery_token}")  # etcd normalizes the path too
         self._size_key = f"{home}/_config/size"
         self._range = f"{home}/members/".encode(), f"{home}/members0".encode()  # 0 follows the slash
         number = member_id(config.initial_advertise_peer_urls, config.discovery_token)
         self._key = f"{home}/members/{number:x}"
         self._value = ",".join(f"{config.name}={url}" for url in config.initial_advertise_peer_urls)
         self._is_registered = False
-        """Whether this run has done so; once is enough, or two members of one URL overwrite each other."""
-        self._failures = 0  # since the registry last answered
+        """Whether this process has registered; repeating it lets members sharing a URL overwrite forever."""
+        self._failures = 0  # consecutive failures
 
     async def found(self) -> Config:
-        """Ask until the registry has told who the founders are."""
+        """Query the discovery service, retrying with backoff, until all initial members are known."""
         while True:
             try:
-                return self._founded(await self._wait())
+                return self._with_members(await self._wait())
             except AuthFailedError as error:
                 raise _refusal(error.message) from error
             except EtcdError as error:
-                tell(_log.warn, "failed to ask the discovery service", error=str(error))
+                tell(_log.warn, "failed to query the discovery service", error=str(error))
             self._failures += 1
             pause = 2.0 ** min(self._failures, DOUBLINGS_MAX)
             tell(_log.warn, "retry connecting to discovery service", backoff=f"{pause:g}s")
             await deferLater(self._clock, pause)
 
     async def _wait(self) -> list[str]:
-        """Return the values of all founders, the first to come in front; register this one if need be."""
+        """Register this member if needed, wait for the others, and return all registrations in order."""
         size = await self._size()
         while True:
             registered, revision = await self._registered()
@@ -176,31 +174,30 @@ class _Founder:
         answer = await self._channel.call("/etcdserverpb.KV/Range", request)
         if not answer.kvs:
             raise _refusal(
-                f"discovery: size key not found: put the number of founders at {self._size_key}, for a token "
-                "that was not used before"
+                f"discovery: size key not found: put the cluster size at {self._size_key}, using a new token"
             )
         size = _SIZE.fullmatch(answer.kvs[0].value.decode(errors="replace"))
         if size is None:
-            raise _refusal(f"discovery: size key is bad: {self._size_key} must hold the number of founders")
+            raise _refusal(f"discovery: size key is bad: {self._size_key} must hold a positive integer")
         return int(size[1])
 
     async def _registered(self) -> tuple[dict[str, str], int]:
-        """Who is registered, the first to come in front, by their keys; and the revision of that."""
+        """Return the registrations by key, in creation order, and the revision at which they were read."""
         start, end = self._range
         request = RangeRequest(key=start, range_end=end)
         answer = await self._channel.call("/etcdserverpb.KV/Range", request)
         pairs = sorted(answer.kvs, key=lambda pair: int(pair.create_revision))
         found = {pair.key.decode(errors="replace"): pair.value.decode(errors="replace") for pair in pairs}
-        # What is no member does not count for etcd, either.
+        # Like etcd, ignore values that are not of the form name=url.
         return {key: value.strip() for key, value in found.items() if "=" in value}, answer.header.revision
 
     async def _change(self, revision: int) -> None:
-        """Wait until registrations change at a revision or later, or until that is not known any more."""
+        """Wait until a registration changes at or after ``revision``, or that revision is compacted."""
         changed: Deferred[object] = Deferred()
 
         def settle(result: object) -> None:
             if not changed.called:
-                changed.callback(result)  # or errback: a Failure is one either way
+                changed.callback(result)  # a Failure runs the errbacks
 
         def received(response: Any) -> None:
             if response.events or response.compact_revision:
@@ -218,8 +215,8 @@ class _Founder:
         finally:
             watch.ended.cancel()
 
-    def _founded(self, values: Sequence[str]) -> Config:
-        """Fill in what the founders say of themselves."""
+    def _with_members(self, values: Sequence[str]) -> Config:
+        """Return the configuration with ``initial_cluster`` built from the members' registrations."""
         founders: dict[str, list[str]] = {}
         for value in values:
             own: dict[str, list[str]] = {}
@@ -249,4 +246,4 @@ def _refusal(reason: str) -> MemberError:
 
 
 def _lost(reason: str) -> EtcdError:
-    return EtcdError.told(Code.UNAVAILABLE, f"the watch has ended: {reason}")
+    return EtcdError.told(Code.UNAVAILABLE, f"the discovery watch has ended: {reason}")
