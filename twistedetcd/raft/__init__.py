@@ -1,14 +1,14 @@
 """
-raft: elects the leader, replicates the log, and decides which of its entries are committed.
+The Raft consensus algorithm: leader election, log replication and commitment.
 
-A pure state machine after etcd's raft: ticks, messages and proposals in; one `Ready` at a time out, which
-says what to save, what to send and what to apply.  ``node.py`` is the interface, ``roles.py`` the table of
-message handlers by role.
+A pure state machine modelled on etcd's raft.  Ticks, messages and proposals go in; one `Ready` at a time
+comes out and says what to persist, send and apply.  ``node`` is the interface, and ``roles`` maps each role
+and message type to its handler.  A mistake in ``quorum``, ``log`` or ``election`` loses acknowledged writes.
 
-Yours to change: a message (``types.py``) with its row in ``roles.py`` and its reaction beside it.
-With care: ``quorum.py``, ``log.py`` and ``election.py``; a wrong line there loses acknowledged writes.
-Never: I/O, a clock, a random number (``Config.draw`` is handed in), the iteration order of a set.
-Inside, imports point down: node; admission; roles; acknowledged; follower, candidate, leader; membership,
+The package does no I/O, reads no clock, takes randomness only from ``Config.draw``, and never depends on the
+iteration order of a set.
+
+Modules import downwards: node; admission; roles; acknowledged; follower, candidate, leader; membership,
 election; replication; reads; state; log, unstable; storage; confchange, readonly; tracker; progress; quorum;
 describe; types.
 """

@@ -1,4 +1,4 @@
-"""Handlers of the driver's acknowledgements: log and snapshot are saved, entries are applied."""
+"""Handlers for the driver's acknowledgements that entries or a snapshot were persisted or applied."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def saved(raft: Raft, message: Message) -> None:
 
 
 def snapshot_saved(raft: Raft, message: Message) -> None:
-    """Note that a snapshot is saved.  It counts as applied too, as it is state already."""
+    """Mark a snapshot as persisted, which also makes it applied."""
     if message.snapshot is not None:
         raft.log.unstable.stable_snapshot_to(message.snapshot.index)
         _applied_to(raft, message.snapshot.index)
@@ -32,7 +32,7 @@ def applied(raft: Raft, message: Message) -> None:
 
 
 def entries_applied(raft: Raft, entries: Sequence[Entry]) -> None:
-    """Note that entries are applied."""
+    """Advance the applied index past ``entries`` and release their share of the uncommitted size limit."""
     if entries:
         last = entries[-1].index
         _applied_to(raft, last, handed_out=last)

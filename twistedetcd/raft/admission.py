@@ -1,8 +1,8 @@
 """
-Checks the messages that come from other members.
+Validation of Raft messages from other members.
 
-Behind this check raft trusts a message: one that breaks a rule stops the member.  A peer's mistake must not
-do that, so it is refused here, with an error of its own.
+The handlers trust their input, and an invariant violation stops the member.  A faulty peer must not cause
+that, so invalid messages are rejected here with a recoverable error.
 """
 
 from __future__ import annotations
@@ -43,17 +43,17 @@ _EITHER = frozenset({MessageType.TRANSFER_LEADER, MessageType.FORGET_LEADER})
 _FROM_LEADER = frozenset({MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP})
 
 TERM_MAX = 2**63
-"""The highest term accepted.  No election gets there; at the end of 64 bits no member could campaign."""
+"""The highest term accepted from a peer; it leaves room for further elections within 64 bits."""
 
 
 def check_admission(raft: Raft, message: Message) -> None:
     """
-    Raise an error for a message that must not come from outside.
+    Validate a Raft message from another member.
 
     Raises:
-        LocalMessageError: A type that only this member sends itself.
+        LocalMessageError: The message type is local-only.
         PeerNotFoundError: A response of a member outside the configuration.
-        MalformedMessageError: A message that no member sends.
+        MalformedMessageError: No correct member would send this message.
     """
     if message.sender in _STORAGE:
         return

@@ -1,8 +1,8 @@
 """
-The short way of a leader that has no other member: it appends, commits and hands out in one step.
+The single-member fast path: append, commit and return proposals in one Ready.
 
-By the long way the only member acknowledges its entry to itself, counts that as a quorum, and hands the same
-entry out twice, to be saved and to be applied.  A client with one put at a time waits for all of that.
+On the general path the member acknowledges its own entry, counts that as a quorum, and returns the entry in
+two Readys, one to persist and one to apply.  That adds latency to every sequential put.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from twistedetcd.raft.types import NOBODY, Entry, HardState, Ready, Role
 
 def take(raft: Raft, datas: Sequence[bytes], saved: HardState) -> Ready | None:
     """
-    Append proposals and commit them: the Ready has them to be saved, and then to be applied.
+    Append and commit proposals, and return one Ready that both persists and applies them.
 
     Args:
-        raft: A member that has no messages and no reads to hand out.
-        datas: One or more.
-        saved: The hard state that was handed out last.
+        raft: A member with no pending messages or read states.
+        datas: The payloads; at least one.
+        saved: The hard state most recently returned in a Ready.
 
     Returns:
-        ``None``, and nothing happened, if there is another member, if a hard state is still to be handed out,
-        or entries to be acknowledged as saved or as applied, or if these are more than one Ready may bring.
+        ``None``, with no effect, if there is another member, the hard state has changed, earlier entries are
+        not yet persisted and applied, or the proposals are too large for one Ready.
     """
     log, unstable, members = raft.log, raft.log.unstable, raft.tracker.members
     term, vote, before = saved
@@ -52,6 +52,6 @@ def take(raft: Raft, datas: Sequence[bytes], saved: HardState) -> Ready | None:
 
 
 def settle(raft: Raft, last: Entry) -> None:
-    """Note that all entries up to ``last``, of a Ready that `take` made, are saved and applied."""
+    """Mark the entries of a fast-path Ready, up to ``last``, as persisted and applied."""
     raft.log.unstable.stable_to(last.term, last.index)
     raft.log.applied_to(last.index)

@@ -1,4 +1,4 @@
-"""Message handlers of candidates and pre-candidates: they follow a leader that turns up in their term."""
+"""Message handlers of candidates and pre-candidates, which yield to a leader of their own term."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def yield_to_leader(raft: Raft, message: Message) -> None:
 
 
 def ignore_timeout_now(raft: Raft, message: Message) -> None:
-    """Ignore the request to campaign: this member campaigns already."""
+    """Ignore MsgTimeoutNow, because this member is already campaigning."""
     if raft.trace:
         text = "{id:x} [term {term} state {state}] ignored MsgTimeoutNow from {sender:x}"
         state = role_name(raft.role)

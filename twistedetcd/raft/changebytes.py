@@ -1,5 +1,5 @@
 """
-A change of membership as the data of a log entry: raftpb.ConfChange and raftpb.ConfChangeV2.
+Protobuf encoding of membership changes in log entries: raftpb.ConfChange and raftpb.ConfChangeV2.
 
 Raft reads the changes in its own log (a leader checks them before it appends them), so these two messages,
 and no others, are read and written here.
@@ -17,7 +17,7 @@ _BITS = 2**64 - 1
 
 
 def encode_change(change: ConfChange | ConfChangeV2) -> tuple[EntryType, bytes]:
-    """The entry type and the data that carry ``change``."""
+    """Encode a configuration change as a log entry's type and data."""
     if isinstance(change, ConfChange):
         data = _number(1, change.id) + _number(2, change.type) + _number(3, change.node_id)
         return EntryType.CONF_CHANGE, data + _block(4, change.context)
@@ -30,13 +30,13 @@ def encode_change(change: ConfChange | ConfChangeV2) -> tuple[EntryType, bytes]:
 
 def decode_change(entry: Entry) -> ConfChange | ConfChangeV2:
     """
-    The change that a committed entry asks for.
+    Decode the configuration change in a log entry.
 
     Args:
         entry: Of type CONF_CHANGE or CONF_CHANGE_V2.  Empty data reads as the empty change.
 
     Raises:
-        ConfChangeError: The data is no such message.
+        ConfChangeError: The entry is not a valid configuration change.
     """
     numbers: dict[int, int] = {}
     blocks: dict[int, list[bytes]] = {}

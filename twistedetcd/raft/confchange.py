@@ -26,10 +26,10 @@ Members: TypeAlias = dict[int, Progress]
 
 def restore(state: ConfState, last: int, window: Inflights) -> tuple[ConfState, Members]:
     """
-    The configuration that a snapshot or a stored state describes, with fresh members.
+    Rebuild the configuration from a stored ``ConfState``, with fresh progress for each member.
 
     Raises:
-        ConfChangeError: The state is not one that changes can lead to.
+        ConfChangeError: No sequence of valid changes produces this configuration.
     """
     add, learn, remove = ConfChangeType.ADD_NODE, ConfChangeType.ADD_LEARNER_NODE, ConfChangeType.REMOVE_NODE
     changer = Changer(ConfState(), {}, last, window)
@@ -62,9 +62,9 @@ def _sorted(state: ConfState) -> ConfState:
 
 class Changer:
     """
-    A configuration taken apart to be changed.  Sets never decide an order: `result` sorts.
+    A mutable copy of a configuration, used to compute one membership change.
 
-    One changer makes one change.  When it raises, drop it: nothing happened.
+    If a method raises, discard the changer; the original is unaffected.  `result` sorts the member IDs.
     """
 
     def __init__(
@@ -72,10 +72,10 @@ class Changer:
     ) -> None:
         """
         Args:
-            configuration: The one in force.
+            configuration: The current configuration.
             members: The progress of each member in it; not changed.
             last: The last index of the log; new members are first probed there.
-            window: The window whose limits a new member's window gets.
+            window: The template for a new member's in-flight limits.
         """
         self._voters = set(configuration.voters)
         self._outgoing = set(configuration.voters_outgoing)
@@ -100,10 +100,10 @@ class Changer:
 
     def change(self, asked: ConfChangeV2) -> None:
         """
-        Make a change, at once or through a joint configuration, as it asks.
+        Apply a configuration change, either directly or by entering or leaving joint consensus.
 
         Raises:
-            ConfChangeError: The configuration in force does not allow it.
+            ConfChangeError: The current configuration does not allow the change.
         """
         if asked.transition == ConfChangeTransition.AUTO and not asked.changes:
             self.leave_joint()
@@ -114,7 +114,7 @@ class Changer:
             self.simple(asked.changes)
 
     def simple(self, changes: Sequence[ConfChangeSingle]) -> None:
-        """Change the incoming half by one voter at most, outside of a joint configuration."""
+        """Apply changes without joint consensus; at most one voter may be added or removed."""
         if self._outgoing:
             raise ConfChangeError("can't apply simple config change in joint config")
         before = set(self._voters)
@@ -123,7 +123,7 @@ class Changer:
             raise ConfChangeError("more than one voter changed without entering joint config")
 
     def enter_joint(self, changes: Sequence[ConfChangeSingle], *, auto_leave: bool) -> None:
-        """Keep the current voters as the outgoing half, then change the incoming one."""
+        """Enter joint consensus: keep the current voters as outgoing, and change the incoming set."""
         if self._outgoing:
             raise ConfChangeError("config is already joint")
         if not self._voters:
@@ -133,7 +133,7 @@ class Changer:
         self._auto_leave = auto_leave
 
     def leave_joint(self) -> None:
-        """Drop the outgoing half, and turn the members of ``learners_next`` into learners."""
+        """Leave joint consensus: drop the outgoing voters and turn ``learners_next`` into learners."""
         if not self._outgoing:
             raise ConfChangeError("can't leave a non-joint config")
         for member in sorted(self._learners_next):
@@ -198,7 +198,7 @@ class Changer:
             self._members.pop(member, None)
 
     def _check(self) -> None:
-        """Check the rules that every configuration keeps."""
+        """Check the configuration's invariants."""
         members = self._members
         for member in sorted(self._voters | self._outgoing | self._learners | self._learners_next):
             if member not in members:

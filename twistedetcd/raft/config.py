@@ -11,7 +11,7 @@ from twistedetcd.raft.types import APPEND_THREAD, APPLY_THREAD, NOBODY, Trace
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
-    """The defaults are etcd 3.6's.  A wrong value raises `ValueError`."""
+    """Raft settings, with etcd 3.6's defaults.  An invalid value raises `ValueError`."""
 
     id: int
     storage: Storage
@@ -21,23 +21,23 @@ class Config:
     """Ticks without a leader until an election; the real timeout is drawn up to twice as long."""
     heartbeat_ticks: int = 1
     applied: int = 0
-    """The last index that the application has applied; entries after it are handed out again."""
+    """The last index that the application has applied; later committed entries are delivered again."""
     max_bytes_per_message: int = 1 << 20
-    """Encoded entries in one append."""
+    """Maximum encoded size of the entries in one append message."""
     max_committed_bytes_per_ready: int = 0
-    """Encoded entries handed out and not acknowledged as applied; 0 is as ``max_bytes_per_message``."""
+    """Maximum encoded size of the entries being applied; 0 means ``max_bytes_per_message``."""
     max_uncommitted_bytes: int = 0
-    """Payload of proposals not yet applied, beyond which more are dropped; 0 is no limit."""
+    """Maximum payload of unapplied proposals, beyond which new ones are dropped; 0 means no limit."""
     max_inflight_messages: int = 512
-    """Appends sent to one member and not acknowledged."""
+    """Maximum number of unacknowledged append messages per follower."""
     max_inflight_bytes: int = 0
-    """Payload bytes of those appends; 0 is no limit."""
+    """Maximum unacknowledged payload bytes per follower; 0 means no limit."""
     check_quorum: bool = True
     """A leader that hears from no quorum steps down, and a member that hears a leader grants no vote."""
     pre_vote: bool = True
     """Ask whether an election could be won before raising the term."""
     lease_based_reads: bool = False
-    """Answer reads without asking a quorum: wrong when clocks drift or a process pauses."""
+    """Serve reads without quorum confirmation; unsafe if clocks drift or a process pauses."""
     async_storage_writes: bool = False
     """The driver answers storage messages instead of calling ``advance``."""
     step_down_on_removal: bool = False

@@ -1,4 +1,4 @@
-"""Raft's values as text, in the words of etcd's raft, for traces and errors."""
+"""Formats Raft values as etcd's raft does, for traces and errors."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ _ESCAPES = {
 
 
 def message_name(kind: MessageType) -> str:
-    """The type as raftpb spells it."""
+    """Return a message type's raftpb name, such as ``MsgApp``."""
     return _MESSAGES[kind]
 
 
 def role_name(role: Role) -> str:
-    """The role as etcd's raft calls it."""
+    """Return etcd's name for a role, such as ``StateLeader``."""
     return _ROLES[role]
 
 
@@ -63,7 +63,7 @@ def _escaped(letter: str) -> str:
 
 
 def describe(configuration: ConfState) -> str:
-    """A configuration, ids in hex."""
+    """Format a configuration for logging, with member IDs in hexadecimal."""
     words = ["voters=" + _ids(configuration.voters)]
     if configuration.voters_outgoing:
         words[0] += "&&" + _ids(configuration.voters_outgoing)
@@ -77,7 +77,7 @@ def describe(configuration: ConfState) -> str:
 
 
 def describe_change(asked: ConfChangeV2) -> str:
-    """A change that is asked for; numbers without a name, which a peer may send, stay numbers."""
+    """Format a configuration change for logging; unknown enum values appear as numbers."""
     words = [f"transition:{_named(_TRANSITIONS, asked.transition)}"]
     words += [f"changes:{{type:{_named(_CHANGES, kind)} node_id:{member}}}" for kind, member in asked.changes]
     if asked.context:

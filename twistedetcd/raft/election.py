@@ -11,7 +11,7 @@ from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import NOBODY, Entry, Message, MessageType, Role
 
 TRANSFER_CONTEXT = b"CampaignTransfer"
-"""The context of votes in a leadership transfer: granted although the old leader is still heard."""
+"""Marks vote requests in a leadership transfer, which may be granted even while the old leader is active."""
 
 
 class Campaign(Enum):
@@ -34,7 +34,7 @@ def hup(raft: Raft, message: Message) -> None:
 
 
 def start(raft: Raft, campaign: Campaign) -> None:
-    """Campaign, unless this member must not."""
+    """Start an election, unless this member leads, is not promotable, or has an unapplied config change."""
     if raft.role is Role.LEADER:
         if raft.trace:
             raft.trace("DEBUG", "{id:x} ignoring MsgHup because already leader", id=raft.id)
@@ -88,10 +88,10 @@ def _run(raft: Raft, campaign: Campaign) -> None:
 
 def vote(raft: Raft, message: Message) -> None:
     """
-    Answer a request for a vote or pre-vote.
+    Respond to a vote or pre-vote request.
 
-    Any candidate may get it, and learners vote too: a member that was not told yet of its promotion must not
-    stand in the way of a new leader.
+    Membership is not checked, and learners vote too: a member that has not yet learned of its promotion must
+    not block an election.
     """
     free = raft.vote == message.sender or (raft.vote == NOBODY and raft.lead == NOBODY)
     may = free or (message.type is MessageType.PRE_VOTE and message.term > raft.term)

@@ -1,10 +1,10 @@
-"""The errors of raft and its storage.  None of these reaches a client as it is."""
+"""Errors raised by Raft and its storage.  None is returned directly to a client."""
 
 from __future__ import annotations
 
 
 class RaftError(Exception):
-    """A call or a message was refused; nothing changed."""
+    """Raft rejected a call or message without changing its state."""
 
     text = ""
 
@@ -25,13 +25,13 @@ class LocalMessageError(RaftError):
 
 
 class PeerNotFoundError(RaftError):
-    """An answer from a member that the configuration does not know."""
+    """A response came from a member that is not in the configuration."""
 
     text = "raft: cannot step as peer not found"
 
 
 class MalformedMessageError(RaftError):
-    """A message that no member sends; the text says what is wrong with it."""
+    """A peer sent a Raft message that no correct member would send."""
 
 
 class ConfChangeError(RaftError):
@@ -61,18 +61,18 @@ class SnapshotOutOfDateError(StorageError):
 
 
 class SnapshotTemporarilyUnavailableError(StorageError):
-    """The snapshot is being made; ask again later."""
+    """The snapshot is still being created; retry later."""
 
     text = "snapshot is temporarily unavailable"
 
 
 class InvariantError(AssertionError):
     """
-    A rule of raft was broken: by a bug, or by a disk that forgot what it had made durable.
+    A Raft invariant was violated, by a bug or by a disk that lost durable data.
 
     The state can no longer be trusted: the member stops.  Not an ``assert``, so that ``-O`` does not hide it.
     """
 
 
 class LogLostError(InvariantError):
-    """The leader knows of entries this member acknowledged and lost since: it must not be trusted again."""
+    """This member has lost log entries that it acknowledged to the leader, and can no longer be trusted."""

@@ -100,7 +100,7 @@ def drop_proposal(raft: Raft, message: Message) -> None:
 
 
 def forward_transfer(raft: Raft, message: Message) -> None:
-    """Forward a leadership transfer to the leader, without the term that a forwarded one brings."""
+    """Forward a leadership transfer request to the leader, clearing any term set by earlier forwarding."""
     if raft.lead == NOBODY:
         if raft.trace:
             text = "{id:x} no leader at term {term}; dropping leader transfer msg"
@@ -110,7 +110,7 @@ def forward_transfer(raft: Raft, message: Message) -> None:
 
 
 def forward_read(raft: Raft, message: Message) -> None:
-    """Forward a read to the leader; without one it is dropped, and its caller asks again."""
+    """Forward a ReadIndex request to the leader; without a leader it is dropped and the caller retries."""
     if raft.lead == NOBODY:
         if raft.trace:
             text = "{id:x} no leader at term {term}; dropping index reading msg"
@@ -120,7 +120,7 @@ def forward_read(raft: Raft, message: Message) -> None:
 
 
 def confirm_read(raft: Raft, message: Message) -> None:
-    """Take the leader's answer to a read of this member."""
+    """Record the leader's response to a ReadIndex request that this member forwarded."""
     if len(message.entries) == 1:
         raft.read_states.append(ReadState(message.index, message.entries[0].data))
     elif raft.trace:
@@ -129,7 +129,7 @@ def confirm_read(raft: Raft, message: Message) -> None:
 
 
 def take_over(raft: Raft, message: Message) -> None:
-    """Campaign at once, as the leader asks; no pre-vote is needed, as the leader agrees."""
+    """Handle MsgTimeoutNow by campaigning immediately, without a pre-vote."""
     if raft.trace:
         raft.trace(
             "INFO",
@@ -143,7 +143,7 @@ def take_over(raft: Raft, message: Message) -> None:
 
 
 def forget_leader(raft: Raft, message: Message) -> None:
-    """Forget which member leads; term, vote and timer stay."""
+    """Forget the current leader, keeping the term, vote and election timer."""
     if raft.config.lease_based_reads:
         if raft.trace:
             raft.trace("ERROR", "ignoring MsgForgetLeader due to ReadOnlyLeaseBased")

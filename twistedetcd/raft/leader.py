@@ -1,4 +1,4 @@
-"""A leader's message handlers: it appends proposals, and tracks how far each member's log is."""
+"""A leader's message handlers, which append proposals and track each follower's replication progress."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def from_member(reaction: MemberReaction) -> Callable[[Raft, Message], None]:
 
 def propose_data(raft: Raft, datas: Sequence[bytes]) -> None:
     """
-    Append a batch of ordinary proposals.  On the write path: the only call per entry creates it.
+    Append a batch of normal proposals.  This is the hot write path, so it makes one call per entry.
 
     Raises:
         ProposalDroppedError: The leader cannot append now.
@@ -64,7 +64,7 @@ def propose_data(raft: Raft, datas: Sequence[bytes]) -> None:
 
 def propose(raft: Raft, message: Message) -> None:
     """
-    Append proposals of any kind, from here or forwarded; term and index are given here.
+    Append local or forwarded proposals of any type, assigning their term and index.
 
     Raises:
         ProposalDroppedError: The leader cannot append now.
@@ -110,7 +110,7 @@ def _append(raft: Raft, entries: Sequence[Entry]) -> None:
 
 
 def _objection(raft: Raft, change: ConfChangeV2, pending: int) -> str:
-    """Why an empty entry has to take the place of ``change``; empty if it may be appended."""
+    """Return why a configuration change must be replaced by a no-op entry, or an empty string."""
     joint = bool(raft.tracker.configuration.voters_outgoing)
     leaving, applied = not change.changes, raft.log.applied
     if pending > applied:
@@ -134,11 +134,11 @@ def _trace_objection(raft: Raft, entry: Entry, why: str) -> None:
         )
 
 
-# Answers to appends.
+# Responses to appends.
 
 
 def on_append_response(raft: Raft, message: Message, progress: Progress) -> None:
-    """Handle a member's acknowledgement or rejection; the leader's own comes too, once its log is saved."""
+    """Handle MsgAppResp from a follower, or from the leader itself once its entries are persisted."""
     progress.recent_active = True
     if message.reject:
         _on_rejection(raft, message, progress)
@@ -203,7 +203,7 @@ def _on_rejection(raft: Raft, message: Message, progress: Progress) -> None:
 
 
 def on_heartbeat_response(raft: Raft, message: Message, progress: Progress) -> None:
-    """Handle a sign of life: resume sending to the member, and count the reads it confirms."""
+    """Handle a heartbeat response: resume replication to the member and count the reads it confirms."""
     progress.recent_active = True
     progress.flow_paused = False
     if progress.match < raft.log.last_index() or progress.state is ProgressState.PROBE:
@@ -212,7 +212,7 @@ def on_heartbeat_response(raft: Raft, message: Message, progress: Progress) -> N
 
 
 def on_snapshot_status(raft: Raft, message: Message, progress: Progress) -> None:
-    """Stop waiting for a snapshot, delivered or failed; the member's next answer shows where to go on."""
+    """Handle the outcome of a snapshot transfer; probing resumes after the follower's next response."""
     if progress.state is not ProgressState.SNAPSHOT:
         return
     if message.reject:
@@ -233,7 +233,7 @@ def on_snapshot_status(raft: Raft, message: Message, progress: Progress) -> None
 
 
 def on_unreachable(raft: Raft, message: Message, progress: Progress) -> None:
-    """Probe for the end of the member's log, as the appends streamed to it are lost."""
+    """Switch an unreachable follower to probing, because pipelined appends may have been lost."""
     if progress.state is ProgressState.REPLICATE:
         progress.become_probe()
     if raft.trace:
@@ -268,7 +268,7 @@ def check_quorum(raft: Raft, message: Message) -> None:
 
 
 def transfer(raft: Raft, message: Message, progress: Progress) -> None:
-    """Hand over to the sender: once its log is complete, it is told to campaign (dissertation, 3.10)."""
+    """Transfer leadership to the sender once its log has caught up (dissertation, 3.10)."""
     target = message.sender
     if progress.is_learner:
         if raft.trace:

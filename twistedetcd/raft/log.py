@@ -23,15 +23,15 @@ from twistedetcd.raft.unstable import Unstable
 
 
 class RaftLog:
-    """See the module."""
+    """The Raft log: stable storage plus the unstable tail, with the commit and applied indexes."""
 
     def __init__(
         self, storage: Storage, trace: Trace | None = None, applying_bytes_max: int = NO_LIMIT
     ) -> None:
         """
         Args:
-            storage: The durable part.
-            trace: Hears of conflicts.
+            storage: The persisted part of the log.
+            trace: Logs conflicts.
             applying_bytes_max: Encoded bytes handed out to be applied and not yet acknowledged, over all
                 Readys; at least one entry always goes out.
         """
@@ -55,22 +55,22 @@ class RaftLog:
     # Reading.
 
     def first_index(self) -> int:
-        """The first index whose entry can be read."""
+        """Return the first index whose entry can be read."""
         snapshot = self.unstable.snapshot
         return self.storage.first_index() if snapshot is None else snapshot.index + 1
 
     def last_index(self) -> int:
-        """The last index; that of the snapshot when no entry follows it."""
+        """Return the last index; that of the snapshot when no entry follows it."""
         unstable = self.unstable
         return unstable.offset + len(unstable.entries) - 1
 
     def last_term(self) -> int:
-        """The term at the last index."""
+        """Return the term at the last index."""
         return self.term(self.last_index())
 
     def term(self, index: int) -> int:
         """
-        The term at ``index``.
+        Return the term at ``index``.
 
         Raises:
             LogCompactedError: It is below the first index by more than one.
@@ -86,14 +86,14 @@ class RaftLog:
         return term
 
     def term_or_zero(self, index: int) -> int:
-        """The term at ``index``; 0 when it is not known."""
+        """Return the term at ``index``; 0 when it is not known."""
         try:
             return self.term(index)
         except (LogCompactedError, LogUnavailableError):
             return 0
 
     def matches(self, index: int, term: int) -> bool:
-        """Whether the log has an entry, or its snapshot, of that term there."""
+        """Return whether the entry or snapshot at ``index`` has the given term."""
         try:
             return self.term(index) == term
         except (LogCompactedError, LogUnavailableError):
@@ -105,7 +105,7 @@ class RaftLog:
         return term > last_term or (term == last_term and index >= self.last_index())
 
     def entries(self, low: int, bytes_max: int = NO_LIMIT) -> Sequence[Entry]:
-        """The entries from ``low`` on, as many as fit but one at least."""
+        """Return the entries from index ``low``, limited to ``bytes_max`` but at least one if any exist."""
         offset = self.unstable.offset
         if low >= offset:
             return limit(self.unstable.entries[low - offset :], bytes_max)
@@ -114,11 +114,11 @@ class RaftLog:
 
     def slice(self, low: int, high: int, bytes_max: int = NO_LIMIT) -> Sequence[Entry]:
         """
-        The entries with ``low`` <= index < ``high``, as many as fit but one at least.
+        Return the entries in [``low``, ``high``), limited to ``bytes_max`` but at least one if any exist.
 
         Raises:
             LogCompactedError: ``low`` was compacted away.
-            InvariantError: The storage lacks what it had.
+            InvariantError: The range is out of bounds, or the storage has lost entries.
         """
         if low < self.first_index():
             raise LogCompactedError
@@ -148,7 +148,7 @@ class RaftLog:
             raise InvariantError(f"entries[{low},{high}) are missing from the storage") from error
 
     def has_conf_change(self, low: int, high: int) -> bool:
-        """Whether a membership change lies in [``low``, ``high``)."""
+        """Return whether a membership change lies in [``low``, ``high``)."""
         while low < high:
             page = self._committed_slice(low, high, self._applying_bytes_max)
             if any(entry.type != EntryType.NORMAL for entry in page):
@@ -210,7 +210,7 @@ class RaftLog:
         return 0, 0
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Start over from a snapshot that a leader sent."""
+        """Reset the log to a snapshot received from the leader."""
         if self._trace:
             self._trace(
                 "INFO",
@@ -235,22 +235,22 @@ class RaftLog:
         self.committed = index
 
     def maybe_commit(self, index: int, term: int) -> bool:
-        """Commit up to ``index`` if its entry is of ``term``: older terms only go along (paper, 5.4.2)."""
+        """Commit up to ``index`` if its entry has ``term``; older terms commit indirectly (paper, 5.4.2)."""
         if index <= self.committed or self.term_or_zero(index) != term:
             return False
         self.commit_to(index)
         return True
 
     def has_next_committed(self, allow_unstable: bool) -> bool:
-        """Whether `next_committed` has something."""
+        """Return whether committed entries are ready to be applied."""
         return self.applying < self._appliable(allow_unstable)
 
     def next_committed(self, allow_unstable: bool) -> Sequence[Entry]:
         """
-        The committed entries to apply next.
+        Return the committed entries to apply next.
 
         Args:
-            allow_unstable: Hand out entries too that are not acknowledged as saved on this member.
+            allow_unstable: Include entries that this member has not yet persisted.
         """
         end = self._appliable(allow_unstable)
         if self.applying >= end:
@@ -272,7 +272,7 @@ class RaftLog:
         return self.committed if allow_unstable else min(self.committed, self.unstable.offset - 1)
 
     def accept_applying(self, entries: Sequence[Entry], allow_unstable: bool) -> None:
-        """Note that ``entries``, all that `next_committed` returned, were handed out to be applied."""
+        """Mark the entries returned by `next_committed` as being applied."""
         more = self._appliable(allow_unstable)
         self.applying = entries[-1].index
         size = encoded_size(entries)

@@ -1,4 +1,4 @@
-"""A configuration takes effect when its change is applied (dissertation, 4), or when a snapshot brings it."""
+"""Switches the Raft configuration when a change is applied (dissertation, 4) or a snapshot is restored."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from twistedetcd.raft.types import NOBODY, ConfChangeV2, ConfState, Role, Snapsh
 
 def apply_change(raft: Raft, change: ConfChangeV2) -> ConfState:
     """
-    Put the configuration after ``change`` in force, and return it.
+    Apply a committed configuration change and return the new configuration.
 
     Raises:
         InvariantError: The change was committed, but the configuration does not allow it.
@@ -30,10 +30,10 @@ def apply_change(raft: Raft, change: ConfChangeV2) -> ConfState:
 
 def restore_snapshot(raft: Raft, snapshot: Snapshot) -> bool:
     """
-    Replace log and configuration by a leader's snapshot; return ``False`` if they stay.
+    Restore the log and configuration from a leader's snapshot; return ``False`` if it is not used.
 
     Raises:
-        ConfChangeError: No changes lead to its configuration.
+        ConfChangeError: The snapshot's configuration is invalid.
     """
     if snapshot.index <= raft.log.committed:
         return False
@@ -74,7 +74,7 @@ def _switch(raft: Raft, configuration: ConfState, members: dict[int, Progress]) 
     if raft.role is not Role.LEADER:
         return configuration
     if own is None or own.is_learner:
-        # By default it leads on, without a vote, until another leader is elected.
+        # By default it remains leader, without a vote, until another one is elected.
         if raft.config.step_down_on_removal:
             raft.become_follower(raft.term, NOBODY)
         return configuration

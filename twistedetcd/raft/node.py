@@ -41,7 +41,7 @@ from twistedetcd.raft.types import (
     Snapshot,
 )
 
-_LIFE = (MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESP)
+_HEARTBEATS = (MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESP)
 
 
 class RawNode:
@@ -51,7 +51,7 @@ class RawNode:
 
     def __init__(self, config: Config) -> None:
         """
-        A follower, at what the storage holds.
+        Start as a follower, with the state loaded from storage.
 
         Raises:
             InvariantError: The storage contradicts itself.
@@ -61,15 +61,15 @@ class RawNode:
         self._soft_state = self._raft.soft_state()
         self._hard_state = self._raft.hard_state()
         self._advancing = False
-        """A Ready is out and `advance` was not called."""
+        """Whether a Ready has been returned and `advance` has not been called yet."""
         self._acknowledgements: list[Message] = []
-        """This member's messages to itself, which `advance` steps: fixed when the Ready was handed out."""
+        """The outstanding Ready's self-addressed messages, which `advance` steps."""
         self._saved: Message | None = None
-        """Likewise: that the Ready is saved."""
+        """The acknowledgement that the outstanding Ready is persisted, which `advance` steps."""
         self._committed: Sequence[Entry] = ()
-        """What the Ready has to be applied."""
+        """The outstanding Ready's committed entries."""
         self._taken: Ready | None = None
-        """The Ready of `propose_alone`, until it was handed out and advanced."""
+        """The Ready built by the single-member fast path, kept until `advance`."""
 
     @property
     def config(self) -> Config:
@@ -98,7 +98,7 @@ class RawNode:
 
     @property
     def silent_ticks(self) -> int:
-        """How many ticks ago a follower heard its leader, or gave a vote."""
+        """Ticks since this follower last heard from its leader or granted a vote."""
         return self._raft.election_elapsed
 
     @property
@@ -107,11 +107,11 @@ class RawNode:
         tracker = self._raft.tracker
         return tracker.is_single_voter() and self._raft.id in tracker.configuration.voters
 
-    # Calls in.
+    # Inputs.
 
     def bootstrap(self, peers: Sequence[tuple[int, bytes]]) -> None:
         """
-        Begin a new cluster: every founding member does this once, with the same peers, on an empty storage.
+        Bootstrap a cluster.  Each initial member calls this once, with the same peers and empty storage.
 
         The first Ready carries one ADD_NODE change per peer, committed.
 
@@ -134,7 +134,7 @@ class RawNode:
             kind, data = encode_change(change)
             entries.append(Entry(1, index, data, kind))
         raft.log.commit_to(raft.log.append(entries))
-        # In force at once, so that it may campaign; applying them again when they come back changes nothing.
+        # Apply now so that this member can campaign; applying the committed entries again is a no-op.
         for change in changes:
             apply_change(raft, change.as_v2())
 
@@ -150,13 +150,13 @@ class RawNode:
         """
         Propose many entries at once, to be committed in this order if at all.
 
-        On the leader the very objects come back in `Ready.committed`.
+        On the leader, the same payload objects are returned in `Ready.committed`.
 
         Args:
-            datas: One or more.
+            datas: The payloads; at least one.
 
         Raises:
-            ProposalDroppedError: No leader, a transfer under way, or too much uncommitted; none was taken.
+            ProposalDroppedError: There is no leader, a transfer is in progress, or too much is uncommitted.
         """
         raft = self._raft
         if raft.role is Role.LEADER:
@@ -169,10 +169,10 @@ class RawNode:
 
     def propose_alone(self, datas: Sequence[bytes]) -> bool:
         """
-        As `propose`, for a leader without any other member: one Ready both saves and applies them.
+        Propose entries on the single-member fast path, where one Ready both persists and applies them.
 
         Returns:
-            Whether it took them; if not, `propose` does.
+            Whether the entries were accepted; if not, call `propose` instead.
         """
         raft = self._raft
         if (
@@ -206,11 +206,11 @@ class RawNode:
 
     def apply_conf_change(self, change: ConfChange | ConfChangeV2) -> ConfState:
         """
-        Put a committed change in force, when its entry is applied.
+        Activate a committed configuration change; call this when applying its entry.
 
         Args:
-            change: What the entry says (`changebytes.decode_change`).  To refuse it, which every member must
-                do alike, a `ConfChange` with node id 0.
+            change: The decoded entry (`changebytes.decode_change`).  To reject it, which all members must do
+                identically, pass a `ConfChange` with node ID 0.
 
         Returns:
             The configuration from now on.
@@ -219,18 +219,18 @@ class RawNode:
 
     def read_index(self, context: bytes) -> None:
         """
-        Ask for an index to read at; the answer is a `ReadState`, in this or a later Ready, or never.
+        Request a read index.  A `ReadState` appears in a later Ready, unless the request is dropped.
 
         Args:
-            context: Comes back in the `ReadState`.  Two reads may have the same: both are answered.
+            context: Returned in the `ReadState`.  It need not be unique.
         """
         step(self._raft, Message(MessageType.READ_INDEX, entries=(Entry(0, 0, context),)))
 
     def read_now(self) -> int | None:
         """
-        The index to read at, if this member need not ask for it.
+        Return the index for a linearizable read if no quorum confirmation is needed, otherwise ``None``.
 
-        That is if it leads, is the only voter, and has committed an entry of its term.
+        That requires this member to be the leader and only voter, with a committed entry in its term.
         """
         raft = self._raft
         if raft.role is Role.LEADER and self.alone and raft.committed_in_term():
@@ -238,7 +238,7 @@ class RawNode:
         return None
 
     def transfer_leader(self, to: int) -> None:
-        """Ask the leader to hand over to ``to``."""
+        """Ask the leader to transfer leadership to the member ``to``."""
         step(self._raft, Message(MessageType.TRANSFER_LEADER, sender=to))
 
     def forget_leader(self) -> None:
@@ -250,7 +250,7 @@ class RawNode:
         step(self._raft, Message(MessageType.UNREACHABLE, sender=member))
 
     def report_snapshot(self, member: int, *, delivered: bool) -> None:
-        """Report whether the snapshot sent to ``member`` arrived: due once for every MsgSnap."""
+        """Report whether a snapshot reached ``member``; call this once for every MsgSnap."""
         step(self._raft, Message(MessageType.SNAP_STATUS, sender=member, reject=not delivered))
 
     def step(self, message: Message) -> None:
@@ -258,20 +258,20 @@ class RawNode:
         Handle a message from another member, or from the storage when writes are asynchronous.
 
         Raises:
-            LocalMessageError: A type that only this member sends itself.
+            LocalMessageError: The message type is local-only.
             PeerNotFoundError: A response of a member outside the configuration.
-            MalformedMessageError: A message that no member sends.
-            ProposalDroppedError: A forwarded proposal that cannot be taken.
-            ConfChangeError: A forwarded change of membership that cannot be read, or a snapshot whose
-                configuration no changes lead to.  As with the others, nothing happened.
+            MalformedMessageError: No correct member would send this message.
+            ProposalDroppedError: A forwarded proposal cannot be accepted.
+            ConfChangeError: A forwarded membership change is malformed, or a snapshot's configuration is
+                invalid.  As with the other errors, nothing is changed.
         """
         check_admission(self._raft, message)
         step(self._raft, message)
 
-    # The Ready out.
+    # Output.
 
     def has_ready(self) -> bool:
-        """Whether there is anything to do; a vote or an acknowledgement of its own counts."""
+        """Return whether a Ready is available, even one with only a self-addressed vote or response."""
         raft, log = self._raft, self._raft.log
         unstable = log.unstable
         return bool(
@@ -288,10 +288,10 @@ class RawNode:
 
     def ready(self) -> Ready:
         """
-        Hand out what is to be done.
+        Return the next batch of state to persist, messages to send and entries to apply.
 
         Raises:
-            InvariantError: The last one was not advanced.
+            InvariantError: `advance` was not called for the previous Ready.
         """
         if self._advancing:
             raise InvariantError("a second Ready before advance")
@@ -328,7 +328,7 @@ class RawNode:
         return ready
 
     def _hold_back(self, snapshot: Snapshot | None, committed: Sequence[Entry]) -> None:
-        """Add responses that wait for the save to the messages; keep those to this member for `advance`."""
+        """Queue the responses that require persistence, keeping self-addressed ones for `advance`."""
         raft, unstable = self._raft, self._raft.log.unstable
         for message in raft.after_append:
             (self._acknowledgements if message.to == raft.id else raft.messages).append(message)
@@ -338,13 +338,13 @@ class RawNode:
 
     def take_heartbeats(self) -> list[Message]:
         """
-        Remove and return heartbeats and answers to them, to be sent at once though a Ready is out.
+        Remove and return heartbeats and their responses, to send while a Ready is still outstanding.
 
-        Only those of the term that was last handed out to be saved: once that is saved, they depend on
-        nothing that is still to be done.
+        Only messages of the last Ready's term are returned: once that term is persisted, they depend on no
+        other pending work.
         """
         raft, term = self._raft, self._hard_state.term
-        taken = [message for message in raft.messages if message.type in _LIFE and message.term == term]
+        taken = [message for message in raft.messages if message.type in _HEARTBEATS and message.term == term]
         if taken:
             raft.messages = [message for message in raft.messages if message not in taken]
         return taken
@@ -354,7 +354,7 @@ class RawNode:
         Acknowledge the last Ready: saved, and its committed entries applied or about to be, in order.
 
         Raises:
-            InvariantError: Writes are asynchronous, or no Ready is out.
+            InvariantError: Writes are asynchronous, or no Ready is outstanding.
         """
         if self._async or not self._advancing:
             raise InvariantError("advance without a Ready, or with asynchronous storage writes")
@@ -375,5 +375,5 @@ class RawNode:
     # Status.
 
     def status(self) -> Status:
-        """The current status of this member."""
+        """Return the current status of this member."""
         return status_of(self._raft)

@@ -1,8 +1,8 @@
 """
-What a leader knows of each member, and how much it may send.
+The leader's replication progress and flow control for each member.
 
 A member is probed one append at a time until it accepts one; then entries are streamed to it inside a window;
-while a snapshot is under way nothing else is sent.
+while a snapshot is in flight nothing else is sent.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from twistedetcd.raft.errors import InvariantError
 
 
 class ProgressState(IntEnum):
-    """How entries go to a member."""
+    """The replication mode that the leader uses for a follower."""
 
     PROBE = 0
     REPLICATE = 1
@@ -30,8 +30,8 @@ class Inflights:
     def __init__(self, count_max: int, bytes_max: int = 0) -> None:
         """
         Args:
-            count_max: How many may be in flight.
-            bytes_max: How many payload bytes; 0 is no limit.  The append that crosses it is still sent.
+            count_max: The maximum number of appends in flight.
+            bytes_max: The maximum payload in flight; 0 is no limit.  The append that crosses it is sent.
         """
         self._count_max, self._bytes_max = count_max, bytes_max
         self._sent: deque[tuple[int, int]] = deque()
@@ -41,11 +41,11 @@ class Inflights:
         return len(self._sent)
 
     def empty_copy(self) -> Inflights:
-        """A window with the same limits and nothing in it."""
+        """Return an empty in-flight window with the same limits."""
         return Inflights(self._count_max, self._bytes_max)
 
     def add(self, index: int, size: int) -> None:
-        """Note an append that ends with ``index``."""
+        """Record an in-flight append whose last entry is ``index``."""
         if self.full():
             raise InvariantError("cannot add into a full window")
         self._sent.append((index, size))
@@ -58,33 +58,33 @@ class Inflights:
             self._bytes -= sent.popleft()[1]
 
     def full(self) -> bool:
-        """Whether no more may be sent."""
+        """Return whether the in-flight message or byte limit has been reached."""
         return len(self._sent) == self._count_max or bool(self._bytes_max and self._bytes >= self._bytes_max)
 
 
 @dataclass(slots=True)
 class Progress:
-    """One member as its leader sees it.  Invariant: 0 <= ``match`` < ``next``."""
+    """The leader's replication state for one member.  Invariant: 0 <= ``match`` < ``next``."""
 
     match: int
-    """The last index known to be in its log, durable."""
+    """The highest index known to be durable in the member's log."""
     next: int
     """The first index of the next append."""
     inflights: Inflights
-    """The window of REPLICATE."""
+    """The unacknowledged appends, tracked in the REPLICATE state."""
     state: ProgressState = ProgressState.PROBE
     pending_snapshot: int = 0
-    """The index of the snapshot under way; 0 unless SNAPSHOT."""
+    """The index of the snapshot in flight; 0 outside the SNAPSHOT state."""
     recent_active: bool = False
     """Whether the member was heard from since the last quorum check."""
     flow_paused: bool = False
-    """Wait for an answer before the next append."""
+    """Whether appends are paused until the member responds."""
     is_learner: bool = False
     sent_commit: int = 0
     """The highest commit index sent to the member."""
 
     def copy(self) -> Progress:
-        """A copy that may change without this one; it shares the window, which a change never touches."""
+        """Return a shallow copy.  It shares ``inflights``, which configuration changes never modify."""
         return replace(self)
 
     def _enter(self, state: ProgressState) -> None:
@@ -94,7 +94,7 @@ class Progress:
         self.inflights = self.inflights.empty_copy()
 
     def become_probe(self) -> None:
-        """Probe from after ``match``, or after the pending snapshot if that is further on."""
+        """Enter the PROBE state, starting after ``match`` or the pending snapshot, whichever is later."""
         next_index = self.match + 1
         if self.state is ProgressState.SNAPSHOT:
             next_index = max(next_index, self.pending_snapshot + 1)
@@ -103,12 +103,12 @@ class Progress:
         self.sent_commit = min(self.sent_commit, self.next - 1)
 
     def become_replicate(self) -> None:
-        """Stream entries from after ``match`` on."""
+        """Enter the REPLICATE state, pipelining entries from ``match + 1``."""
         self._enter(ProgressState.REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: int) -> None:
-        """Wait until the snapshot of ``index`` arrived."""
+        """Enter the SNAPSHOT state, pausing appends while the snapshot at ``index`` is sent."""
         self._enter(ProgressState.SNAPSHOT)
         self.pending_snapshot = index
         self.next = index + 1
@@ -128,7 +128,7 @@ class Progress:
             raise InvariantError("sent an append to a member that waits for a snapshot")
 
     def can_bump_commit(self, commit: int) -> bool:
-        """Whether ``commit`` is new to the member, and it was sent entries that this lets it commit."""
+        """Return whether sending ``commit`` could advance the follower's commit index."""
         return commit > self.sent_commit and self.sent_commit < self.next - 1
 
     def maybe_update(self, index: int) -> bool:
@@ -141,7 +141,7 @@ class Progress:
         return True
 
     def maybe_decrease(self, rejected: int, hint: int) -> bool:
-        """Lower ``next``, as an append after ``rejected`` was rejected; ``False`` if that answer is stale."""
+        """Lower ``next`` after a rejected append; return ``False`` if the rejection is stale."""
         if self.state is ProgressState.REPLICATE:
             if rejected <= self.match:
                 return False
@@ -155,7 +155,7 @@ class Progress:
         return True
 
     def paused(self) -> bool:
-        """Whether nothing may be sent now."""
+        """Return whether replication to this member is paused."""
         return self.state is ProgressState.SNAPSHOT or self.flow_paused
 
     def __str__(self) -> str:

@@ -1,5 +1,5 @@
 """
-Majorities, and joint majorities: what a configuration agrees on.
+Quorum calculations for majority and joint configurations.
 
 A joint configuration has two halves and agrees only when both do; an empty half agrees with everything.
 """
@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from enum import IntEnum
 
 INFINITE = 2**64 - 1
-"""The index that a majority of no voters has acknowledged."""
+"""The commit index of an empty voter set, so that it never limits a joint quorum."""
 
 
 class VoteResult(IntEnum):
@@ -23,7 +23,7 @@ class VoteResult(IntEnum):
 
 def majority_index(voters: Sequence[int], acknowledged: Mapping[int, int]) -> int:
     """
-    The highest index that more than half of the voters have acknowledged.
+    Return the highest index that more than half of the voters have acknowledged.
 
     Args:
         voters: Ids, without repetition.
@@ -36,14 +36,14 @@ def majority_index(voters: Sequence[int], acknowledged: Mapping[int, int]) -> in
 
 
 def joint_index(voters: Sequence[int], outgoing: Sequence[int], acknowledged: Mapping[int, int]) -> int:
-    """The highest index that a majority of each half has acknowledged."""
+    """Return the highest index acknowledged by majorities of both the incoming and outgoing voters."""
     if not outgoing:
         return majority_index(voters, acknowledged)
     return min(majority_index(voters, acknowledged), majority_index(outgoing, acknowledged))
 
 
 def majority_vote(voters: Sequence[int], votes: Mapping[int, bool]) -> VoteResult:
-    """The result among the voters; without any voters it is won."""
+    """Return the outcome of a majority vote; an empty voter set always wins."""
     if not voters:
         return VoteResult.WON
     needed = len(voters) // 2 + 1
@@ -55,7 +55,7 @@ def majority_vote(voters: Sequence[int], votes: Mapping[int, bool]) -> VoteResul
 
 
 def joint_vote(voters: Sequence[int], outgoing: Sequence[int], votes: Mapping[int, bool]) -> VoteResult:
-    """The result over both halves: lost when one is lost, won when both are won."""
+    """Return the outcome of a joint vote: won if both voter sets win, lost if either loses."""
     first, second = majority_vote(voters, votes), majority_vote(outgoing, votes)
     if first == second:
         return first

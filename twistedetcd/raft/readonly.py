@@ -1,9 +1,9 @@
 """
 Reads that wait for a quorum to confirm that their leader still leads (dissertation, 6.4).
 
-A heartbeat carries the number of reads registered in this term so far; an answer to it confirms, for the
-member that gives it, all of those and no later one.  So it does not matter what a read's own context is:
-two may have the same, and a late answer confirms no read that came after the question.
+A heartbeat carries the number of reads registered so far in this term, and a response confirms exactly those
+reads for its sender.  Read contexts therefore need not be unique, and a late response never confirms a read
+registered after the heartbeat was sent.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ class PendingRead(NamedTuple):
 
 
 class ReadOnly:
-    """The reads of one term, oldest first."""
+    """The queue of ReadIndex requests that await quorum confirmation in the current term."""
 
     __slots__ = ("_acknowledged", "_registered", "_waiting")
 
     def __init__(self) -> None:
         self._waiting: deque[PendingRead] = deque()
         self._registered = 0
-        """Reads of this term, those answered already too."""
+        """The number of reads registered in this term, including completed ones."""
         self._acknowledged: dict[int, int] = {}
         """By member: how many of the term's reads it has confirmed."""
 
@@ -40,14 +40,14 @@ class ReadOnly:
         return len(self._waiting)
 
     def add(self, member: int, index: int, request: Message) -> bytes:
-        """Add a read, which its leader ``member`` confirms; return the context for the next heartbeat."""
+        """Queue a read, already confirmed by the leader ``member``; return the next heartbeat's context."""
         self._waiting.append(PendingRead(request, index))
         self._registered += 1
         self._acknowledged[member] = self._registered
         return self.last_context()
 
     def acknowledge(self, member: int, context: bytes) -> Mapping[int, int]:
-        """Record a member's answer to a heartbeat; return how many reads each member has confirmed."""
+        """Record a member's heartbeat response; return how many reads each member has confirmed."""
         count = int.from_bytes(context, "little") if len(context) == _BYTES else 0
         # A greater number was never sent.
         if self._acknowledged.get(member, 0) < count <= self._registered:
@@ -55,10 +55,10 @@ class ReadOnly:
         return self._acknowledged
 
     def release(self, count: int) -> list[PendingRead]:
-        """Remove and return those of the term's first ``count`` reads, now confirmed, that still wait."""
+        """Remove and return the pending reads among the first ``count`` of this term."""
         answered = self._registered - len(self._waiting)
         return [self._waiting.popleft() for _ in range(min(count, self._registered) - answered)]
 
     def last_context(self) -> bytes:
-        """The context of the next heartbeat; empty when no read waits."""
+        """Return the context of the next heartbeat; empty when no read waits."""
         return self._registered.to_bytes(_BYTES, "little") if self._waiting else b""

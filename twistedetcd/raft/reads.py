@@ -13,11 +13,11 @@ from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import NOBODY, Message, MessageType, ReadState
 
 WAITING_MAX = 65_536
-"""Most reads that wait on a leader, for its first commit or a quorum.  More are dropped; callers retry."""
+"""Maximum number of ReadIndex requests pending on a leader.  Further ones are dropped; callers retry."""
 
 
 def read_index(raft: Raft, message: Message) -> None:
-    """Begin a read of this member or a follower, or park it until the term's first commit."""
+    """Handle a ReadIndex request, deferring it until an entry of the current term is committed."""
     if len(raft.parked_reads) + len(raft.read_only) >= WAITING_MAX:
         if raft.trace:
             raft.trace("WARN", "{id:x} too many reads wait; dropping index reading msg", id=raft.id)
@@ -28,7 +28,7 @@ def read_index(raft: Raft, message: Message) -> None:
 
 
 def release_parked(raft: Raft) -> None:
-    """Begin the parked reads if an entry of this term is committed."""
+    """Start the deferred ReadIndex requests if an entry of the current term is committed."""
     if raft.parked_reads and raft.committed_in_term():
         parked, raft.parked_reads = raft.parked_reads, []
         for message in parked:
@@ -59,7 +59,7 @@ def _send_heartbeat(raft: Raft, to: int, progress: Progress, context: bytes) -> 
 
 
 def _begin(raft: Raft, message: Message) -> None:
-    # A single voter asks no other member.  A removed leader, which may lead on unaware, is not that voter.
+    # A sole voter needs no confirmation.  A removed leader that has not stepped down is not that voter.
     alone = raft.tracker.is_single_voter() and raft.id in raft.tracker.configuration.voters
     if alone or raft.config.lease_based_reads:
         _answer(raft, message, raft.log.committed)

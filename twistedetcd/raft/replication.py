@@ -72,7 +72,7 @@ def send_append(raft: Raft, to: int, progress: Progress, *, even_empty: bool = T
         raft: A leader.
         to: The member to send to.
         progress: That member's progress.
-        even_empty: Send without entries too, to probe or to tell the commit index.
+        even_empty: Send even without entries, to probe or to convey the commit index.
 
     Returns:
         Whether something was sent.

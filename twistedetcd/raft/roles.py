@@ -88,7 +88,7 @@ def step(raft: Raft, message: Message) -> None:
 
 
 def _from_later_term(raft: Raft, message: Message) -> bool:
-    """Take over a later term, unless the message only asks about it; return whether to handle the message."""
+    """Adopt a message's higher term, except for pre-votes; return whether to handle the message."""
     if message.type in _REQUESTS:
         leased = (
             raft.config.check_quorum

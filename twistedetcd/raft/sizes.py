@@ -1,5 +1,5 @@
 """
-How large entries are, in two measures never to be mixed: encoded (protobuf), and payload (data alone).
+Entry sizes, in two measures that must not be mixed: encoded (protobuf) and payload (data only).
 
 Both run once per batch on the write path, so a batch is measured by C loops over the whole of it.
 """
@@ -13,27 +13,27 @@ from twistedetcd.raft.types import NO_LIMIT, Entry
 
 _DATA = itemgetter(2)
 _OVERHEAD_MAX = 3 + 1 + 10 + 10 + 1 + 10
-"""Three tags, the type, term and index at their longest, and the data's tag and length."""
+"""An entry's maximum encoding overhead: three tags, type, term, index, and the data's tag and length."""
 
 _DATA_OVERHEAD = tuple(0 if bits == 0 else 1 + (bits + 6) // 7 for bits in range(64))
-"""By the bit length of the data's length: bytes of its tag and length.  Empty data is not encoded at all."""
+"""Bytes for the data field's tag and length, indexed by the length's bit count.  Empty data is omitted."""
 
 
 _WIDTHS = tuple((bits + 6) // 7 or 1 for bits in range(65))
 
 
 def varint_size(value: int) -> int:
-    """Bytes of ``value``, of up to 64 bits, as a protobuf varint."""
+    """Return the size of a value of up to 64 bits as a protobuf varint."""
     return _WIDTHS[value.bit_length()]
 
 
 def payload_size(entries: Sequence[Entry]) -> int:
-    """Bytes of data in all the entries."""
+    """Return the total size of the entries' data, in bytes."""
     return sum(map(len, map(_DATA, entries)))
 
 
 def entry_size(entry: Entry) -> int:
-    """Encoded bytes of one entry."""
+    """Return the protobuf-encoded size of an entry, in bytes."""
     term, index, data, kind = entry
     length = len(data)
     header = 3 + _WIDTHS[kind.bit_length()] + _WIDTHS[term.bit_length()] + _WIDTHS[index.bit_length()]
@@ -42,7 +42,7 @@ def entry_size(entry: Entry) -> int:
 
 def encoded_size(entries: Sequence[Entry]) -> int:
     """
-    Encoded bytes of all the entries.
+    Return the total protobuf-encoded size of the entries, in bytes.
 
     Args:
         entries: Contiguous by index, terms not decreasing: so if the first and the last have numbers of one
@@ -64,7 +64,7 @@ def encoded_size(entries: Sequence[Entry]) -> int:
 
 
 def limit(entries: Sequence[Entry], bytes_max: int) -> Sequence[Entry]:
-    """The longest prefix of at most ``bytes_max`` encoded bytes, but one entry if there is any."""
+    """Return the longest prefix of entries within ``bytes_max`` encoded bytes, always keeping the first."""
     if len(entries) < 2 or bytes_max >= NO_LIMIT:
         return entries
     if payload_size(entries) + _OVERHEAD_MAX * len(entries) <= bytes_max:

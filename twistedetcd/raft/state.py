@@ -32,16 +32,16 @@ _AFTER_APPEND = frozenset({MessageType.APP_RESP, MessageType.VOTE_RESP, MessageT
 
 class Raft:
     """
-    One member.  Invariants: a leader leads itself, a candidate knows no leader, the term never falls.
+    A member's Raft state.  A leader's ``lead`` is itself, a candidate has none, and the term never falls.
     """
 
     def __init__(self, config: Config) -> None:
-        """A follower, at what the storage holds."""
+        """Start as a follower, with the state loaded from storage."""
         self.config, self.trace, self.id = config, config.trace, config.id
         self.role = Role.FOLLOWER
         self.term = 0
         self.vote = self.lead = self.lead_transferee = NOBODY
-        """``lead_transferee``: the member that the leader hands over to; proposals are dropped meanwhile."""
+        """``lead_transferee`` is the target of a leadership transfer, during which proposals are dropped."""
         self.log = RaftLog(
             config.storage,
             config.trace,
@@ -50,16 +50,16 @@ class Raft:
         self.tracker = Tracker()
         self.is_learner = False
         self.pending_conf_index = 0
-        """A leader's last membership change, or a later index: until it is applied, no other is accepted."""
+        """An upper bound on the last membership change's index; no other is accepted until it is applied."""
         self.uncommitted_bytes = 0
         self.read_only = ReadOnly()
         self.parked_reads: list[Message] = []
         """Reads that came before the leader had committed anything in its term."""
         self.read_states: list[ReadState] = []
         self.messages: list[Message] = []
-        """To be sent at once; by a follower, once the Ready is saved."""
+        """Outgoing messages.  A leader may send them at once; a follower after persisting the Ready."""
         self.after_append: list[Message] = []
-        """To be sent once this Ready is saved.  Those to itself are its own acknowledgement and vote."""
+        """Messages to deliver after the Ready is persisted, including this member's own vote and ack."""
         self.election_elapsed = self.heartbeat_elapsed = 0
         self.randomized_election_ticks = 0
         self.window = Inflights(config.max_inflight_messages, config.max_inflight_bytes)
@@ -103,15 +103,15 @@ class Raft:
             )
 
     def hard_state(self) -> HardState:
-        """The state that must survive a crash."""
+        """Return the state that must be persisted: term, vote and commit index."""
         return HardState(self.term, self.vote, self.log.committed)
 
     def soft_state(self) -> SoftState:
-        """The state that need not survive a crash."""
+        """Return the volatile state: the known leader and this member's role."""
         return SoftState(self.lead, self.role)
 
     def promotable(self) -> bool:
-        """Whether it may campaign: a voter in its own configuration, with no snapshot half installed."""
+        """Return whether this member may campaign: it is a voter and has no pending snapshot."""
         own = self.tracker.members.get(self.id)
         return own is not None and not own.is_learner and self.log.unstable.snapshot is None
 
@@ -147,7 +147,7 @@ class Raft:
         self._trace_role("follower")
 
     def become_candidate(self) -> None:
-        """Vote for itself in a new term."""
+        """Become a candidate: increment the term and vote for this member."""
         if self.role is Role.LEADER:
             raise InvariantError("a leader cannot become a candidate")
         self.reset(self.term + 1)
@@ -155,7 +155,7 @@ class Raft:
         self._trace_role("candidate")
 
     def become_pre_candidate(self) -> None:
-        """Begin a pre-vote; term, vote and timers stay."""
+        """Become a pre-candidate, without changing the term, vote or timers."""
         if self.role is Role.LEADER:
             raise InvariantError("a leader cannot become a pre-candidate")
         self.tracker.votes.clear()
@@ -163,7 +163,7 @@ class Raft:
         self._trace_role("pre-candidate")
 
     def become_leader(self) -> None:
-        """Lead the term.  The caller appends the first entry, which commits what older terms left."""
+        """Become leader.  The caller appends the no-op entry that commits entries from earlier terms."""
         if self.role is Role.FOLLOWER:
             raise InvariantError("a follower cannot become leader")
         self.reset(self.term)
@@ -179,7 +179,7 @@ class Raft:
         self._trace_role("leader")
 
     def reset(self, term: int) -> None:
-        """Begin ``term`` anew, or the same one in another role."""
+        """Reset timers, progress and pending reads for a new role; a new term also clears the vote."""
         if self.term != term:
             self.term, self.vote = term, NOBODY
         self.lead = self.lead_transferee = NOBODY

@@ -21,7 +21,7 @@ class Status(NamedTuple):
     configuration: ConfState
     lead_transferee: int
     progress: Mapping[int, Progress]
-    """Of every member, ids ascending; empty unless this member leads.  Copies."""
+    """A copy of each member's replication progress, by ascending ID; empty except on the leader."""
 
 
 def status_of(raft: Raft) -> Status:

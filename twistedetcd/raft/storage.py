@@ -20,14 +20,14 @@ from twistedetcd.raft.types import ConfState, Entry, HardState, Snapshot
 
 
 class Storage(Protocol):
-    """What raft asks of the durable log.  It never writes; the driver does."""
+    """Raft's read-only interface to the durable log; only the driver writes to it."""
 
     def initial_state(self) -> tuple[HardState, ConfState]:
         """The hard state saved last, and the configuration at the snapshot's index; both empty when new."""
 
     def entries(self, low: int, high: int, bytes_max: int) -> Sequence[Entry]:
         """
-        The entries with ``low`` <= index < ``high``, or a prefix of them.
+        Return the entries with ``low`` <= index < ``high``, or a prefix of them.
 
         Args:
             low: First index, not below `first_index`.
@@ -41,7 +41,7 @@ class Storage(Protocol):
 
     def term(self, index: int) -> int:
         """
-        The term at ``index``, known from ``first_index() - 1`` to `last_index`.
+        Return the term at ``index``, known from ``first_index() - 1`` to `last_index`.
 
         Raises:
             LogCompactedError: Below that range.
@@ -49,14 +49,14 @@ class Storage(Protocol):
         """
 
     def first_index(self) -> int:
-        """The first index that `entries` can serve; one past `last_index` when it holds none."""
+        """Return the first index that `entries` can serve; one past `last_index` when it holds none."""
 
     def last_index(self) -> int:
-        """The last index, that of the snapshot when no entry follows it."""
+        """Return the last index, that of the snapshot when no entry follows it."""
 
     def snapshot(self) -> Snapshot:
         """
-        The newest snapshot, to send to a member that is too far behind.
+        Return the newest snapshot, to send to a member that is too far behind.
 
         Raises:
             SnapshotTemporarilyUnavailableError: Ask again later.
@@ -150,10 +150,10 @@ class MemoryStorage:
 
     def apply_snapshot(self, snapshot: Snapshot) -> None:
         """
-        Start over from a received snapshot; entries are dropped.
+        Reset the storage to a received snapshot, dropping all entries.
 
         Raises:
-            SnapshotOutOfDateError: The one held is as new.
+            SnapshotOutOfDateError: The stored snapshot is at least as recent.
         """
         if self._snapshot.index and self._snapshot.index >= snapshot.index:
             raise SnapshotOutOfDateError
@@ -163,15 +163,15 @@ class MemoryStorage:
 
     def create_snapshot(self, index: int, conf_state: ConfState, data: bytes = b"") -> Snapshot:
         """
-        Note a snapshot of the applied state; entries are kept until `compact`.
+        Record a snapshot of the applied state; entries are kept until `compact`.
 
         Args:
             index: The last index applied to it.
             conf_state: The configuration after applying it.
-            data: What a member that receives it starts from.
+            data: The application's snapshot payload.
 
         Raises:
-            SnapshotOutOfDateError: The one held is as new.
+            SnapshotOutOfDateError: The stored snapshot is at least as recent.
         """
         if index <= self._snapshot.index:
             raise SnapshotOutOfDateError

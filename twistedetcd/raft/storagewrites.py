@@ -1,4 +1,4 @@
-"""The acknowledgements that a Ready waits for, and the messages that carry them in asynchronous writes."""
+"""Builds the MsgStorageAppend and MsgStorageApply messages of a Ready, and their responses."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from twistedetcd.raft.types import (
 
 def saved_response(raft: Raft, snapshot: Snapshot | None) -> Message | None:
     """
-    The acknowledgement of a save, fixed when it is handed out; ``None`` when nothing waits for one.
+    Build the MsgStorageAppendResp for a Ready, or return ``None`` if nothing is unstable.
 
     It names the end of the whole log, not of this save: if it is ignored because the term has changed, the
     acknowledgement of the next save still covers these entries.
@@ -37,14 +37,14 @@ def saved_response(raft: Raft, snapshot: Snapshot | None) -> Message | None:
 
 
 def applied_response(raft: Raft, committed: Sequence[Entry]) -> Message:
-    """The acknowledgement of applied entries."""
+    """Build the MsgStorageApplyResp that acknowledges applied entries."""
     return Message(MessageType.STORAGE_APPLY_RESP, raft.id, APPLY_THREAD, 0, 0, 0, committed)
 
 
 def append_message(
     raft: Raft, entries: Sequence[Entry], state: HardState | None, snapshot: Snapshot | None
 ) -> Message | None:
-    """The message that tells the append thread what to save, then to deliver; ``None`` if neither."""
+    """Build the MsgStorageAppend with the state to persist and the responses to follow; ``None`` if empty."""
     if not (entries or state is not None or snapshot is not None or raft.after_append):
         return None
     saved = saved_response(raft, snapshot)
@@ -63,7 +63,7 @@ def append_message(
 
 
 def apply_message(raft: Raft, committed: Sequence[Entry]) -> Message:
-    """The message that tells the apply thread what to apply."""
+    """Build the MsgStorageApply that passes committed entries to the apply thread."""
     return Message(
         MessageType.STORAGE_APPLY,
         to=APPLY_THREAD,

@@ -21,33 +21,33 @@ class Tracker:
         self.votes: dict[int, bool] = {}
 
     def voters(self) -> list[int]:
-        """The voters of both halves, ascending."""
+        """Return the sorted IDs of all voters, incoming and outgoing."""
         configuration = self.configuration
         if not configuration.voters_outgoing:
             return list(configuration.voters)
         return sorted({*configuration.voters, *configuration.voters_outgoing})
 
     def is_single_voter(self) -> bool:
-        """Whether one member decides alone."""
+        """Return whether the configuration has exactly one voter and is not joint."""
         return len(self.configuration.voters) == 1 and not self.configuration.voters_outgoing
 
     def committed(self) -> int:
-        """The highest index that a quorum holds."""
+        """Return the highest log index replicated on a quorum."""
         if self.is_single_voter():
             [voter] = self.configuration.voters
             return self.members[voter].match
         return self.confirmed({member: progress.match for member, progress in self.members.items()})
 
     def confirmed(self, acknowledged: Mapping[int, int]) -> int:
-        """The highest number that a quorum has acknowledged."""
+        """Return the highest log index or read count that a quorum has acknowledged."""
         return joint_index(self.configuration.voters, self.configuration.voters_outgoing, acknowledged)
 
     def result(self, votes: dict[int, bool]) -> VoteResult:
-        """The result of these votes."""
+        """Return whether ``votes`` win, lose or are still pending under the current configuration."""
         return joint_vote(self.configuration.voters, self.configuration.voters_outgoing, votes)
 
     def quorum_active(self) -> bool:
-        """Whether a quorum was heard from since the last check."""
+        """Return whether a quorum was heard from since the last check."""
         active = {
             member: progress.recent_active
             for member, progress in self.members.items()

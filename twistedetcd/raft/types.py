@@ -10,17 +10,17 @@ NOBODY = 0
 """The id of no member: no vote, no leader, no sender."""
 
 APPEND_THREAD = 2**64 - 1
-"""The id that acknowledgements of the log come from."""
+"""The reserved sender ID of acknowledgements that log entries are persisted."""
 
 APPLY_THREAD = 2**64 - 2
-"""The id that acknowledgements of applied entries come from."""
+"""The reserved sender ID of acknowledgements that entries are applied."""
 
 NO_LIMIT = 2**64 - 1
-"""A size limit that nothing reaches."""
+"""A size limit that means unlimited."""
 
 
 class EntryType(IntEnum):
-    """What an entry's data is."""
+    """The type of a log entry: a normal proposal or a configuration change."""
 
     NORMAL = 0
     CONF_CHANGE = 1
@@ -29,7 +29,7 @@ class EntryType(IntEnum):
 
 class Entry(NamedTuple):
     """
-    One place in the log.
+    A Raft log entry.
 
     ``type`` is an `EntryType`; plain ints compare equal to it.  ``data`` is never copied: the object that was
     proposed on this member is the object that comes back committed (the waiter is found by it).
@@ -69,7 +69,7 @@ class Snapshot(NamedTuple):
 
 
 class ConfChangeType(IntEnum):
-    """What a change does to one member."""
+    """The operation that a configuration change performs on one member."""
 
     ADD_NODE = 0
     REMOVE_NODE = 1
@@ -93,14 +93,14 @@ class ConfChangeSingle(NamedTuple):
 
 
 class ConfChangeV2(NamedTuple):
-    """Several changes at once; without any, and AUTO, it leaves the joint configuration."""
+    """A batch of membership changes; an empty batch with the AUTO transition leaves joint consensus."""
 
     transition: int = ConfChangeTransition.AUTO
     changes: tuple[ConfChangeSingle, ...] = ()
     context: bytes = b""
 
     def as_v2(self) -> ConfChangeV2:
-        """Return this change."""
+        """Return this change, which is already a `ConfChangeV2`."""
         return self
 
 
@@ -113,7 +113,7 @@ class ConfChange(NamedTuple):
     context: bytes = b""
 
     def as_v2(self) -> ConfChangeV2:
-        """The same change in the form that all changes are applied in."""
+        """Convert this change to the equivalent `ConfChangeV2`."""
         return ConfChangeV2(changes=(ConfChangeSingle(self.type, self.node_id),), context=self.context)
 
 
@@ -127,7 +127,7 @@ class Role(IntEnum):
 
 
 class MessageType(IntEnum):
-    """What a message is, by raftpb's numbers."""
+    """The Raft message types, numbered as in raftpb."""
 
     HUP = 0
     BEAT = 1
@@ -165,7 +165,7 @@ URGENT = frozenset(
         MessageType.PRE_VOTE_RESP,
     }
 )
-"""Elections depend on when these arrive: a transport sends them before all others."""
+"""The message types whose latency affects elections; transports send them ahead of all others."""
 
 
 class Message(NamedTuple):
@@ -202,28 +202,28 @@ class ReadState(NamedTuple):
 
 
 class Ready(NamedTuple):
-    """Work owed to the outside, in the order it must be done."""
+    """A batch of work for the driver: state to persist, messages to send and entries to apply, in order."""
 
     soft_state: SoftState | None
-    """Lead and role; ``None`` when unchanged."""
+    """The current leader and this member's role; ``None`` if unchanged."""
     read_states: Sequence[ReadState]
-    """Reads that are confirmed."""
+    """The ReadIndex requests that have been confirmed."""
     snapshot: Snapshot | None
-    """Save this first, and apply it before ``committed``."""
+    """A snapshot to persist first, and to apply before ``committed``."""
     entries: Sequence[Entry]
-    """Save these next; one at or below the last saved index replaces it and everything after it."""
+    """Entries to persist after the snapshot; they replace any stored entries from their first index on."""
     hard_state: HardState | None
-    """Save this with them; ``None`` when unchanged."""
+    """The hard state to persist with the entries; ``None`` if unchanged."""
     must_sync: bool
-    """Whether the save must be durable before going on: not when only the commit index moved."""
+    """Whether the write must be fsynced before continuing; false if only the commit index changed."""
     messages: Sequence[Message]
-    """Send once all of the above is durable.  A leader may send before."""
+    """Messages to send once the snapshot, entries and hard state are durable.  A leader may send earlier."""
     committed: Sequence[Entry]
-    """Then apply; those that an earlier Ready had saved may be applied before."""
+    """Entries to apply after persisting; those persisted by an earlier Ready may be applied sooner."""
 
 
 class Trace(Protocol):
     """A hook for raft's events: a level (DEBUG to ERROR), a format text, and the fields it names."""
 
     def __call__(self, level: str, text: str, /, **fields: object) -> None:
-        """Take one event.  Fields are values of that moment; the hook must not call back into raft."""
+        """Log one Raft event with the fields' current values.  The hook must not call back into Raft."""

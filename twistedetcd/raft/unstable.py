@@ -1,5 +1,5 @@
 """
-The tail of the log that the storage does not hold yet, and a snapshot on its way there.
+The log entries and snapshot that have not been persisted yet.
 
 ``entries[n]`` has index ``offset + n``.  Entries below ``offset_in_progress`` were handed out to be saved.
 They are dropped when the save is acknowledged, unless they were replaced meanwhile.
@@ -14,7 +14,7 @@ from twistedetcd.raft.types import Entry, Snapshot, Trace
 
 
 class Unstable:
-    """See the module.  Invariant: ``offset`` <= ``offset_in_progress`` <= ``offset + len(entries)``."""
+    """The unpersisted log tail.  Invariant: ``offset <= offset_in_progress <= offset + len(entries)``."""
 
     __slots__ = ("_trace", "entries", "offset", "offset_in_progress", "snapshot", "snapshot_in_progress")
 
@@ -22,7 +22,7 @@ class Unstable:
         """
         Args:
             offset: One past the last index of the storage.
-            trace: Hears of truncations and of late acknowledgements.
+            trace: Logs truncations and stale acknowledgements.
         """
         self.offset = self.offset_in_progress = offset
         self.entries: list[Entry] = []
@@ -31,14 +31,14 @@ class Unstable:
         self._trace = trace
 
     def term(self, index: int) -> int | None:
-        """The term at ``index`` if it is known here."""
+        """Return the term at ``index``, or ``None`` if that index is not in the unstable log."""
         position = index - self.offset
         if position < 0:
             return self.snapshot.term if self.snapshot and self.snapshot.index == index else None
         return self.entries[position].term if position < len(self.entries) else None
 
     def slice(self, low: int, high: int) -> list[Entry]:
-        """The entries with ``low`` <= index < ``high``; all of them must be here."""
+        """Return the entries in [``low``, ``high``), all of which must be unstable."""
         if not self.offset <= low <= high <= self.offset + len(self.entries):
             upper = self.offset + len(self.entries)
             raise InvariantError(f"unstable.slice[{low},{high}) out of bound [{self.offset},{upper}]")
@@ -63,30 +63,30 @@ class Unstable:
             self.offset_in_progress = min(self.offset_in_progress, first)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Hold nothing but ``snapshot``."""
+        """Discard all unstable entries and keep ``snapshot`` until it is persisted."""
         self.offset = self.offset_in_progress = snapshot.index + 1
         self.entries = []
         self.snapshot = snapshot
         self.snapshot_in_progress = False
 
     def next_entries(self) -> list[Entry]:
-        """The entries not handed out yet."""
+        """Return the unstable entries that no Ready has included yet."""
         return self.entries[self.offset_in_progress - self.offset :]
 
     def next_snapshot(self) -> Snapshot | None:
-        """The snapshot if it was not handed out yet."""
+        """Return the unstable snapshot, unless a Ready has already included it."""
         return None if self.snapshot_in_progress else self.snapshot
 
     def accept_in_progress(self) -> None:
-        """Mark the entries and the snapshot as handed out."""
+        """Mark all unstable entries and the snapshot as being persisted."""
         self.offset_in_progress = self.offset + len(self.entries)
         self.snapshot_in_progress = self.snapshot is not None
 
     def stable_to(self, term: int, index: int) -> None:
         """
-        Drop the entries up to ``index``, saved when the term there was ``term``.
+        Drop the entries up to ``index`` from the unstable log, now that they are persisted.
 
-        If the term there is another now, the entry was replaced, and its own save is yet to come: keep all.
+        If that entry no longer has ``term``, it was replaced during the write, and all entries are kept.
         """
         held = self.term(index)
         if held is None:
