@@ -84,7 +84,7 @@ class NotifyTests(NotifyCase):
                 notifier = self.notifier(NOTIFY_SOCKET=path)
                 notifier.tell("READY=1")
                 notifier.tell("STOPPING=1")
-            expected = f"The service manager at {path} cannot be told READY=1: {reason}"
+            expected = f"cannot send READY=1 to the service manager at {path}: {reason}"
             self.assertEqual([expected], [formatEvent(event) for event in events])
         with capturedLogs() as events:
             self.notifier().tell("READY=1")

@@ -9,18 +9,18 @@ from twistedetcd.trees import OOBTree
 
 class Intervals:
     """
-    A set of keys, kept as the half-open intervals that it consists of; these neither overlap nor touch.
+    A set of keys, stored as half-open intervals that neither overlap nor touch.
 
     Attributes:
-        weight: How many intervals were added; there are at most as many.
+        weight: The number of intervals added, before merging; an estimate of the set's size.
     """
 
     def __init__(self) -> None:
-        self._ends: OOBTree[bytes, bytes | None] = OOBTree()  # by the intervals' starts; None for no end
+        self._ends: OOBTree[bytes, bytes | None] = OOBTree()  # start to end; None is unbounded
         self.weight = 0
 
     def add(self, start: bytes, end: bytes | None) -> None:
-        """Add [``start``, ``end``), or all from ``start`` on; an inverted interval is empty."""
+        """Add the range [``start``, ``end``); ``None`` is unbounded, and an inverted range is empty."""
         if end is not None and end <= start:
             return
         self.weight += 1
@@ -38,7 +38,7 @@ class Intervals:
         self._ends[start] = end
 
     def remove(self, key: bytes) -> None:
-        """Take one key out."""
+        """Remove a single key, splitting its interval if necessary."""
         start = self._last_start(key)
         if start is None or key not in self:
             return
@@ -49,16 +49,16 @@ class Intervals:
             self._ends[key + b"\0"] = end
 
     def update(self, other: Intervals) -> None:
-        """Add all of another set."""
+        """Add all intervals of another set."""
         for start, end in other.items():
             self.add(start, end)
 
     def items(self) -> list[tuple[bytes, bytes | None]]:
-        """The intervals, in order."""
+        """Return the intervals as sorted ``(start, end)`` pairs."""
         return list(self._ends.items())
 
     def covers(self, start: bytes, end: bytes | None) -> bool:
-        """Whether all of [``start``, ``end``) is in the set, or all from ``start`` on."""
+        """Return whether the set contains all of [``start``, ``end``); ``None`` is unbounded."""
         first = self._last_start(start) if self.weight else None
         if first is None:
             return False
@@ -66,7 +66,7 @@ class Intervals:
         return its_end is None or (start < its_end and end is not None and end <= its_end)
 
     def gaps(self) -> Iterator[tuple[bytes, bytes | None]]:
-        """The intervals between those of the set, in order; the first from the smallest key on."""
+        """Yield, in order, the key ranges that are not in the set."""
         start: bytes | None = b""
         for begin, end in self.items():
             if start != begin:

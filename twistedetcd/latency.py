@@ -5,24 +5,24 @@ from __future__ import annotations
 from math import inf
 
 TIMES = 8
-"""About how many durations the average covers, the last one most: one of eight times the limit is enough."""
+"""Window of the exponential moving average; one sample above eight times the limit marks a step as slow."""
 QUICK_SECONDS = 1.0
-"""A step that goes on in another thread, and has kept to its limit for so long, ends its pause."""
+"""An operation moved to a worker thread may return to the reactor after meeting its limit for this long."""
 
 
 class Latency:
     """
-    How long a step takes on average, and until when it counts as slow.
+    Tracks a blocking operation's average latency, and whether it is too slow for the reactor thread.
 
-    It reads no clock: its caller passes the time.
+    The caller supplies the current time.
 
     Args:
-        limit_seconds: A longer average makes the step slow.
-        pause_seconds: For how long it counts as slow then.
-        slow_until: Until when it counts as slow from the start.
+        limit_seconds: The average latency above which the operation counts as slow.
+        pause_seconds: How long the operation then counts as slow.
+        slow_until: The initial value of the attribute.
 
     Attributes:
-        slow_until: When the step may block the reactor's thread again.
+        slow_until: When the operation may run in the reactor thread again.
     """
 
     __slots__ = ("_average_seconds", "_limit_seconds", "_pause_seconds", "_quick_since", "slow_until")
@@ -35,10 +35,10 @@ class Latency:
         self.slow_until = slow_until
 
     def took(self, seconds: float, now: float) -> None:
-        """Note how long the step took, in the reactor's thread or in another one."""
+        """Record the duration of one run of the operation, whichever thread ran it."""
         self._average_seconds += (seconds - self._average_seconds) / TIMES
         if self._average_seconds > self._limit_seconds:
-            self._average_seconds = 0.0  # so that the step gets a new chance after the pause
+            self._average_seconds = 0.0  # measure afresh after the pause
             self.slow_until = max(self.slow_until, now + self._pause_seconds)
         if seconds > self._limit_seconds or now < self._quick_since:
             self._quick_since = now

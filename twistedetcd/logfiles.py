@@ -1,4 +1,4 @@
-"""Log files that are begun anew when they are long, as ``--log-rotation-config-json`` says."""
+"""Log files with size-based rotation, configured by ``--log-rotation-config-json``."""
 
 from __future__ import annotations
 
@@ -18,57 +18,57 @@ MEGABYTE = 1 << 20
 
 
 class Rotation(NamedTuple):
-    """When a file is begun anew, and what stays of the older ones.  The names are etcd's."""
+    """Log rotation and retention settings, with etcd's field names."""
 
     maxsize: int = 100
-    """In megabytes."""
+    """The size in megabytes at which the log file is rotated."""
     maxage: int = 0
-    """In days; 0 for any."""
+    """Days to keep rotated files; 0 means no limit."""
     maxbackups: int = 0
-    """0 for any number."""
+    """Number of rotated files to keep; 0 means no limit."""
     localtime: bool = False
-    """Whether names have the local time, not UTC."""
+    """Whether rotated files are named with local time instead of UTC."""
     compress: bool = False
 
 
 def parse_rotation(text: str) -> Rotation:
     """
-    Read the flag's value.
+    Parse the value of ``--log-rotation-config-json``.
 
     Raises:
-        ValueError: It is no such JSON; the text says why.
+        ValueError: The text is not a JSON object with valid rotation settings.
     """
     fields = json.loads(text)
     if not isinstance(fields, dict):
-        raise ValueError("it is no JSON object")
+        raise ValueError("log rotation settings must be a JSON object")
     known = {}
     for name, value in fields.items():
         default = Rotation._field_defaults.get(name.lower())
         if default is None:
-            raise ValueError(f"there is no {name!r}; there are: {', '.join(Rotation._fields)}")
+            raise ValueError(f"unknown field {name!r}; valid fields: {', '.join(Rotation._fields)}")
         if type(value) is not type(default) or value < 0:
             raise ValueError(f"{name} must be {'true or false' if default is False else 'a number'}")
         known[name.lower()] = value
     return Rotation(**known)
 
 
-def _give(descriptor: int, access: os.stat_result) -> None:
-    """Let those read a file who may read the one before it."""
-    with suppress(PermissionError):  # only root may give any file away
+def _copy_permissions(descriptor: int, access: os.stat_result) -> None:
+    """Copy the previous log file's owner and mode to a new file."""
+    with suppress(PermissionError):  # only root may change the owner
         os.fchown(descriptor, access.st_uid, access.st_gid)
     os.fchmod(descriptor, stat.S_IMODE(access.st_mode))
 
 
 class LogFile:
     """
-    A file that lines are appended to.
+    An append-only log file with optional rotation.
 
     Args:
-        path: Its path.  Older ones have the time of their end before the suffix.
-        rotation: ``None`` to let it grow.
+        path: The file's path.  Rotated files get a timestamp before the extension.
+        rotation: The rotation settings; ``None`` disables rotation.
 
     Raises:
-        OSError: It cannot be opened.
+        OSError: The file cannot be opened.
     """
 
     def __init__(self, path: str, rotation: Rotation | None = None) -> None:
@@ -77,13 +77,13 @@ class LogFile:
         self._open()
 
     def _open(self) -> None:
-        mode = 0o666 if self._rotation is None else 0o600  # as etcd's; the first without the umask
+        mode = 0o666 if self._rotation is None else 0o600  # etcd's modes, before the umask
         descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, mode)
         self._file = open(descriptor, "w", encoding="utf-8", errors="backslashreplace")  # noqa: SIM115
         self._bytes = os.fstat(descriptor).st_size
 
     def write(self, text: str) -> int:
-        """Write a line; the file is begun anew first if that would make it too long."""
+        """Append text, rotating the file first if it would exceed its size limit."""
         rotation = self._rotation
         if rotation is not None and self._bytes and self._bytes + len(text) > rotation.maxsize * MEGABYTE:
             self._rotate(rotation)
@@ -91,11 +91,11 @@ class LogFile:
         return self._file.write(text)
 
     def flush(self) -> None:
-        """Hand it to the system."""
+        """Flush buffered log output to the operating system."""
         self._file.flush()
 
     def close(self) -> None:
-        """Close it."""
+        """Close the log file."""
         self._file.close()
 
     def _rotate(self, rotation: Rotation) -> None:
@@ -107,18 +107,18 @@ class LogFile:
         old = f"{stem}-{stamp}.{int(now * 1000) % 1000:03}{suffix}"
         os.replace(self._path, old)
         self._open()
-        _give(self._file.fileno(), access)
+        _copy_permissions(self._file.fileno(), access)
         if rotation.compress:
             descriptor = os.open(f"{old}.gz", os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
             with open(old, "rb") as file, open(descriptor, "wb") as raw, gzip.open(raw, "wb") as packed:
-                _give(descriptor, access)
+                _copy_permissions(descriptor, access)
                 shutil.copyfileobj(file, packed)
             os.remove(old)
         for path in self._surplus(rotation, now):
             os.remove(path)
 
     def _surplus(self, rotation: Rotation, now: float) -> list[str]:
-        """The older files that are too many, or too old."""
+        """Return the rotated files that exceed ``maxbackups`` or ``maxage``."""
         directory = os.path.dirname(self._path) or "."
         stem, suffix = os.path.splitext(os.path.basename(self._path))
         name = re.compile(re.escape(stem) + r"-\d{4}-\d\d-\d\dT[\d.-]+" + re.escape(suffix) + r"(\.gz)?")

@@ -1,8 +1,8 @@
 """
-Tells the service manager that started the process how its service is, as sd_notify(3) says.
+Service status notifications for systemd; see sd_notify(3) and sd_watchdog_enabled(3).
 
-systemd waits for READY=1 from a unit with ``Type=notify``, and restarts one with ``WatchdogSec=`` that falls
-silent; see also sd_watchdog_enabled(3).
+systemd waits for READY=1 from a ``Type=notify`` unit, and restarts a ``WatchdogSec=`` unit that stops sending
+keepalives.
 """
 
 from __future__ import annotations
@@ -15,20 +15,19 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
-RETRY_SECONDS = 0.5  # after which a manager that was too busy to listen is told again
+RETRY_SECONDS = 0.5  # delay before retrying when the notification socket is full
 
 
 class Notifier:
     """
-    One process's word to its manager.  Never waits, and never raises.
+    Sends sd_notify messages to the service manager.  Never blocks or raises.
 
     Args:
-        environment: The process's variables: NOTIFY_SOCKET, WATCHDOG_USEC and WATCHDOG_PID.
-        process_id: The process that the manager started.  The service may be another one by now, which that
-            one has forked to run in the background.
+        environment: The environment variables; NOTIFY_SOCKET, WATCHDOG_USEC and WATCHDOG_PID are read.
+        process_id: The PID that the manager started, which differs from the current one after daemonizing.
 
     Attributes:
-        watchdog_seconds: How long the manager puts up with silence; 0 for any time.
+        watchdog_seconds: The watchdog timeout; 0 if the watchdog is disabled.
     """
 
     _log = Logger()
@@ -41,15 +40,15 @@ class Notifier:
             microseconds = environment.get("WATCHDOG_USEC", "")
             if microseconds.isascii() and microseconds.isdigit():
                 self.watchdog_seconds = int(microseconds) / 1_000_000
-        self._untold: dict[str, None] = {}
-        """What the manager is still to be told, in this order."""
+        self._unsent: dict[str, None] = {}
+        """Notifications that have not been sent yet, in order."""
         self._watchdog: LoopingCall | None = None
         self._retry: IDelayedCall | None = None
         self._refused = False
 
     def begin(self, clock: IReactorTime) -> None:
         """
-        Begin: from now on the manager hears regularly that the clock's reactor turns.
+        Report the main PID if it has changed, and start sending watchdog keepalives.
 
         Args:
             clock: The reactor that the service runs on.
@@ -63,7 +62,7 @@ class Notifier:
             self._watchdog.start(self.watchdog_seconds / 2)
 
     def end(self) -> None:
-        """End: the service has stopped."""
+        """Stop sending watchdog keepalives and cancel any pending retry."""
         if self._watchdog is not None:
             self._watchdog.stop()
             self._watchdog = None
@@ -73,24 +72,24 @@ class Notifier:
 
     def tell(self, state: str) -> None:
         """
-        Tell the manager something, if there is one.
+        Send a status notification to the service manager, if there is one.
 
         Args:
             state: An assignment such as ``READY=1``.
         """
         if self._path:
-            self._untold[state] = None
+            self._unsent[state] = None
             if self._retry is None:
                 self._send()
 
     def _send(self) -> None:
         self._retry = None
-        # An abstract address is written with an @ in the place of its first byte, which is zero.
+        # A leading @ stands for the NUL byte of an abstract socket address.
         address = os.fsencode(self._path)
         address = b"\0" + address[1:] if address.startswith(b"@") else address
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as manager:
-                manager.sendto("\n".join(self._untold).encode(), address)
+                manager.sendto("\n".join(self._unsent).encode(), address)
         except BlockingIOError:
             self._retry = self._clock.callLater(RETRY_SECONDS, self._send)
             return
@@ -98,9 +97,9 @@ class Notifier:
             if not self._refused:
                 self._refused = True
                 self._log.warn(
-                    "The service manager at {path} cannot be told {states}: {reason}",
+                    "cannot send {states} to the service manager at {path}: {reason}",
                     path=self._path,
-                    states=", ".join(self._untold),
+                    states=", ".join(self._unsent),
                     reason=error.strerror or str(error),
                 )
-        self._untold.clear()
+        self._unsent.clear()

@@ -1,8 +1,8 @@
 """
-Maps and sets in key order, with those names and methods of the ``BTrees`` package that are used here.
+Sorted maps and sets for PyPy, implementing the subset of the ``BTrees`` API that this project uses.
 
-A map is a dictionary and a sorted list of its keys.  PyPy compiles that: to find one among a million takes
-less than a microsecond, and ten with the package's own Python.  With CPython the package needs less memory.
+A map is a dictionary plus a sorted list of its keys.  On PyPy, a lookup among a million keys takes under
+1 µs, against 10 µs with pure-Python ``BTrees``.  On CPython, ``BTrees`` uses less memory.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ _ABSENT: Any = object()
 
 class Part:
     """
-    The keys between two of them, or what belongs to these, in order; good until keys come or go.
+    A view of a key range in a sorted map, valid until a key is added or removed.
 
     Args:
-        keys: All keys.
-        first: The first one, if any is given.
-        last: The last one.
-        excludemin: Whether to leave out ``first``; without one, the least of all.
-        excludemax: Whether to leave out ``last``; without one, the greatest of all.
-        made: Makes of a key what the part has in its place.
+        keys: All keys of the map.
+        first: The lower bound, or ``None``.
+        last: The upper bound, or ``None``.
+        excludemin: Whether to exclude ``first`` or, without a lower bound, the smallest key.
+        excludemax: Whether to exclude ``last`` or, without an upper bound, the largest key.
+        made: Maps each key to the item that the view returns; by default the key itself.
     """
 
     def __init__(
@@ -58,16 +58,16 @@ class Part:
         return keys if self._made is None else map(self._made, keys)
 
     def __getitem__(self, position: int) -> Any:
-        """The item at a place, from 0; a negative one counts from the end."""
+        """Return the item at an index; a negative index counts from the end."""
         at = position + (self._end if position < 0 else self._start)
         if not self._start <= at < self._end:
-            raise IndexError(f"no item at {position} of {len(self)}")
+            raise IndexError(f"index {position} is out of range for {len(self)} items")
         key = self._keys[at]
         return key if self._made is None else self._made(key)
 
 
 class OOBTree(Generic[Key, Value]):
-    """A map."""
+    """A sorted map that stands in for ``BTrees.OOBTree.OOBTree``."""
 
     def __init__(self) -> None:
         self._values: dict[Key, Value] = {}
@@ -96,7 +96,7 @@ class OOBTree(Generic[Key, Value]):
         self._keys.remove(key)
 
     def insert(self, key: Key, value: Value) -> int:
-        """Add a key unless it is there; returns whether it was added."""
+        """Insert a key and value unless the key exists; return 1 if it was added, else 0."""
         if key in self._values:
             return 0
         self[key] = value
@@ -104,10 +104,10 @@ class OOBTree(Generic[Key, Value]):
 
     def pop(self, key: Key, default: Any = _ABSENT) -> Any:
         """
-        Take a key out and return its value.
+        Remove a key and return its value.
 
         Raises:
-            KeyError: It is not there, and no default is given.
+            KeyError: The key is missing and no default is given.
         """
         if key not in self._values and default is not _ABSENT:
             return default
@@ -117,10 +117,10 @@ class OOBTree(Generic[Key, Value]):
 
     def maxKey(self, most: Key | None = None) -> Key:
         """
-        The greatest key, or the greatest up to one.
+        Return the largest key, or the largest that does not exceed ``most``.
 
         Raises:
-            ValueError: There is none.
+            ValueError: There is no such key.
         """
         keys = self.keys(None, most)
         if not keys:
@@ -131,42 +131,42 @@ class OOBTree(Generic[Key, Value]):
     def keys(
         self, min: Any = None, max: Any = None, excludemin: bool = False, excludemax: bool = False
     ) -> Part:
-        """The keys from one to another; see `Part`."""
+        """Return a view of the keys from ``min`` to ``max``; see `Part`."""
         return Part(self._keys, min, max, excludemin, excludemax)
 
     def values(
         self, min: Any = None, max: Any = None, excludemin: bool = False, excludemax: bool = False
     ) -> Part:
-        """Their values."""
+        """Return a view of the values for the keys from ``min`` to ``max``."""
         return Part(self._keys, min, max, excludemin, excludemax, self._values.__getitem__)
 
     def items(
         self, min: Any = None, max: Any = None, excludemin: bool = False, excludemax: bool = False
     ) -> Part:
-        """Both, in pairs."""
+        """Return a view of the ``(key, value)`` pairs from ``min`` to ``max``."""
         return Part(self._keys, min, max, excludemin, excludemax, lambda key: (key, self._values[key]))
 
     def itervalues(self, *limits: Any) -> Iterator[Value]:
-        """As `values`, once."""
+        """Iterate over the values in a key range."""
         return iter(self.values(*limits))
 
     def iteritems(self, *limits: Any) -> Iterator[tuple[Key, Value]]:
-        """As `items`, once."""
+        """Iterate over the ``(key, value)`` pairs in a key range."""
         return iter(self.items(*limits))
 
 
 class OOTreeSet(OOBTree[Key, None]):
-    """A set: a map whose values mean nothing."""
+    """A sorted set, implemented as a sorted map with ``None`` values."""
 
     def add(self, key: Key) -> int:
-        """Add a key; returns whether it was not there."""
+        """Add a key; return 1 if it was new, else 0."""
         return self.insert(key, None)
 
     def remove(self, key: Key) -> None:
         """
-        Take a key out.
+        Remove a key from the set.
 
         Raises:
-            KeyError: It is not there.
+            KeyError: The key is missing.
         """
         del self[key]

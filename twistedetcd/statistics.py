@@ -1,4 +1,4 @@
-"""Histograms of what the parts of a member measure; `twistedetcd.api.metrics` publishes them."""
+"""Histograms for a member's metrics; `twistedetcd.api.metrics` publishes them."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from math import inf
 
 class Histogram:
     """
-    How many values there were of each size.
+    A Prometheus-style histogram with exponential buckets.
 
     Args:
-        first: The lowest bound.
-        factor: Each bound is so many times the one before.
-        count: How many bounds there are, besides infinity.
+        first: The upper bound of the first bucket.
+        factor: The ratio between consecutive bounds.
+        count: The number of finite bounds.
 
     Attributes:
         total: The sum of all values.
@@ -29,29 +29,29 @@ class Histogram:
 
     @classmethod
     def of_bounds(cls, bounds: Sequence[float]) -> Histogram:
-        """Return one with bounds that follow no rule, in ascending order."""
+        """Create a histogram with explicit bucket bounds, given in ascending order."""
         made = cls(0, 0, len(bounds))
         made._bounds = list(bounds)
         return made
 
     def add(self, value: float, times: int = 1) -> None:
-        """Add a value, once or several times."""
+        """Record ``times`` observations of a value."""
         self._counts[bisect_left(self._bounds, value)] += times
         self.total += value * times
 
     def merge(self, other: Histogram) -> None:
-        """Add the values of another one, which has the same bounds."""
-        assert self._bounds == other._bounds, "their buckets differ"
+        """Add the observations of another histogram with the same bounds."""
+        assert self._bounds == other._bounds, "histogram buckets differ"
         self._counts = [sum(both) for both in zip(self._counts, other._counts, strict=True)]
         self.total += other.total
 
     @property
     def count(self) -> int:
-        """How many values there were."""
+        """The number of observations."""
         return sum(self._counts)
 
     def buckets(self) -> Sequence[tuple[float, int]]:
-        """Return pairs of a bound and how many values were at most that; the last bound is infinite."""
+        """Return each bucket's upper bound and cumulative count; the last bound is infinity."""
         found, below = [], 0
         for bound, count in zip((*self._bounds, inf), self._counts, strict=True):
             below += count
@@ -60,10 +60,10 @@ class Histogram:
 
 
 def disk_times() -> Histogram:
-    """Return a histogram of seconds for what waits for a disk."""
+    """Create a histogram for disk latencies, in seconds."""
     return Histogram(0.001, 2, 14)
 
 
 def quick_times() -> Histogram:
-    """Return a histogram of seconds for what is done in memory."""
+    """Create a histogram for the latencies of in-memory operations, in seconds."""
     return Histogram(0.0001, 2, 20)

@@ -1,13 +1,10 @@
 """
-Gives any reactor timers that go by a clock that nobody sets.
+Monotonic timers for any reactor.
 
-Twisted's reactors time everything by the wall clock, ``callLater(0)`` included: once that is set back by an
-hour, timers fire an hour late.  In a process of our own, the reactor uses the monotonic clock
-(`twistedetcd.tap`).  An application's reactor is not ours to change: there a member, or a client, runs on a
-view of it.
-
-Yours to change: how soon a late timer is noticed.
-Never: the application's reactor; its own timers stay as they are.
+Twisted schedules everything by the wall clock, including ``callLater(0)``, so setting that clock back an hour
+delays timers by an hour.  The standalone server switches its reactor to the monotonic clock
+(`twistedetcd.tap`).  An application's reactor must not be modified, so an embedded member or a client uses a
+view of it that has its own timers.
 """
 
 from __future__ import annotations
@@ -25,33 +22,33 @@ from twisted.logger import Logger
 from twistedetcd.timers import TimedCall, Timers
 
 LOOK_SECONDS = 0.1
-"""How often to look for calls that the reactor has missed."""
+"""Interval at which the watchdog thread checks for timers that the reactor has missed."""
 LATE_SECONDS = 0.01
-"""A call this late counts as missed; a reactor turn usually takes less."""
+"""A timer this overdue counts as missed; a reactor iteration usually takes less."""
 
 
 def since_boot() -> float:
     """
-    The time since the machine was started, in seconds.
+    Return the seconds since the machine booted.
 
-    On Linux the monotonic clock stands still while the machine is suspended, and this one does not: it is for
-    what has to end no later than on other machines.
+    Unlike Linux's monotonic clock, this includes time spent suspended.  Use it for deadlines that must not
+    expire later here than on other machines.
     """
     return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
 
 
 class LoopWake:
     """
-    A wake-up by the event loop of asyncio, which uses a monotonic clock itself.
+    A timer scheduled directly on the asyncio event loop, whose clock is monotonic.
 
-    Timers of asyncio's reactor would not do: one that is set within another is compared with the time at
-    which the turn began.  With the clock set back meanwhile it is due at once, and so is the next one, and
-    nothing else happens until the clock is where it was.
+    The asyncio reactor's own timers are unsuitable: one scheduled from within another is compared with the
+    time at which the iteration began.  If the wall clock was set back meanwhile, each new timer is due
+    immediately, which starves the reactor until the clock catches up.
 
     Args:
         loop: The event loop.
-        seconds: After how long to call.
-        function: What is called.
+        seconds: The delay.
+        function: The callback.
     """
 
     def __init__(self, loop: AbstractEventLoop, seconds: float, function: Callable[[], None]) -> None:
@@ -64,7 +61,7 @@ class LoopWake:
         self._function()
 
     def active(self) -> bool:
-        """Whether the call is still to come."""
+        """Return whether the call is still pending."""
         return not (self._called or self._handle.cancelled())
 
     def cancel(self) -> None:
@@ -74,16 +71,15 @@ class LoopWake:
 
 class SteadyTimers(Timers):
     """
-    Has a reactor make calls by another clock than its own.
+    Timers that run on a reactor but follow a different clock.
 
-    The reactor is asked to call `run` when the next call is due.  When its clock is set, it does so too
-    early, which costs nothing, or much too late: to prevent that, call `look` now and then from another
-    thread.
+    A reactor timer invokes `run` when the next call is due.  After a wall clock step, that timer fires early,
+    which is harmless, or far too late.  To catch the latter, call `look` periodically from another thread.
 
     Args:
-        reactor: Makes the calls.
-        seconds: The clock.
-        wake: Calls a function after so many seconds; the reactor's ``callLater``, if not given.
+        reactor: Runs the calls.
+        seconds: The clock to follow.
+        wake: Schedules a function after a delay; defaults to the reactor's ``callLater``.
     """
 
     _log = Logger()
@@ -100,7 +96,7 @@ class SteadyTimers(Timers):
         self._wake = wake or reactor.callLater
         self._running = False
         self._wakes: list[tuple[float, Any]] = []
-        """The times of the wake-ups asked for, the next one last."""
+        """The scheduled reactor wake-ups and their times, with the earliest last."""
 
     def push(self, call: TimedCall) -> None:
         super().push(call)
@@ -112,7 +108,7 @@ class SteadyTimers(Timers):
         self._wakes.append((time, self._wake(seconds, self.run)))
 
     def run(self) -> None:
-        """Make the calls that are due; calls that these add are made in the next turn at the earliest."""
+        """Run the calls that are due; any that they schedule wait for a later reactor iteration."""
         now, newest = self.seconds(), self._made
         self._running = True
         while (call := self.take(now, newest)) is not None:
@@ -124,7 +120,7 @@ class SteadyTimers(Timers):
         self._sleep(now)
 
     def _sleep(self, now: float) -> None:
-        """Forget the wake-ups up to now, and ask for one for the next call."""
+        """Discard past wake-ups and schedule one for the next pending call."""
         wakes = self._wakes
         while wakes and (wakes[-1][0] <= now or not wakes[-1][1].active()):
             _, wake = wakes.pop()
@@ -135,9 +131,9 @@ class SteadyTimers(Timers):
             self._wake_at(following)
 
     def look(self) -> None:
-        """Have the reactor make at once the calls that it has missed.  May be called from any thread."""
+        """Wake the reactor if a timer is overdue.  May be called from any thread."""
         for due, _, _ in self._heap[:1]:  # a copy, as the heap may change meanwhile
-            # Again each time: on asyncio's reactor this is a timer, too, and may be missed like any other.
+            # Repeat on every check: the asyncio reactor's callFromThread is a timer too, and can be missed.
             if due < self.seconds() - LATE_SECONDS and self._reactor.running:
                 self._reactor.callFromThread(self.run)
 
@@ -152,26 +148,25 @@ class SteadyTimers(Timers):
 
 def steady(reactor: Any, seconds: Callable[[], float] = time.monotonic) -> tuple[Any, Callable[[], None]]:
     """
-    Return a reactor whose timers use a clock that nobody sets.
+    Return a view of a reactor whose timers are unaffected by wall clock changes.
 
     Args:
-        reactor: Any.  One that uses the monotonic clock already, if that is wanted, or no real one, such as a
-            test's, is returned as it is.
-        seconds: The clock.
+        reactor: Any reactor.  It is returned unchanged if it is a fake, or if the monotonic clock is
+            requested and the reactor already uses it.
+        seconds: The clock that timers follow.
 
     Returns:
-        The reactor to use, and a function to call, once or more often, when it is not used any more.  Its
-        ports and connections use these timers, too.  A turn with a timer costs some 2 µs more than on the
-        reactor itself.
+        The reactor to use, and an idempotent cleanup function.  Ports and connections created through the
+        view use its timers too.  An iteration that runs a timer costs about 2 µs extra.
     """
-    if not isinstance(reactor, ReactorBase) or (seconds is time.monotonic and _is_steady(reactor)):
+    if not isinstance(reactor, ReactorBase) or (seconds is time.monotonic and _is_monotonic(reactor)):
         return reactor, lambda: None
     loop = getattr(reactor, "_asyncioEventloop", None)
     timers = SteadyTimers(reactor, seconds, wake=None if loop is None else partial(LoopWake, loop))
     ended = Event()
 
     def watch() -> None:
-        while not ended.wait(LOOK_SECONDS):  # which goes by the monotonic clock
+        while not ended.wait(LOOK_SECONDS):  # Event.wait uses the monotonic clock
             timers.look()
 
     watcher = Thread(target=watch, name="twistedetcd clock", daemon=True)
@@ -187,20 +182,20 @@ def steady(reactor: Any, seconds: Callable[[], float] = time.monotonic) -> tuple
 
 def _view(reactor: ReactorBase, timers: Timers) -> Any:
     """
-    The same reactor with other timers.
+    Return a view of ``reactor`` that uses ``timers``.
 
-    It is not a copy, but a second object that shares all attributes.  So the reactor's own methods, such as
-    those that time out an attempt to connect, use these timers when they are called on the view.
+    The view shares the reactor's ``__dict__``.  Reactor methods called on the view, such as those that set
+    connect timeouts, therefore use the substituted timers.
     """
     kind = type(reactor)
     names = ("seconds", "callLater", "getDelayedCalls")
     view: Any = object.__new__(type(f"Steady{kind.__name__}", (kind,), {"__slots__": names}))
     view.__dict__ = reactor.__dict__
-    for name in names:  # in slots, these come before what is shared
+    for name in names:  # slots take precedence over the shared __dict__
         setattr(view, name, getattr(timers, name))
     return view
 
 
-def _is_steady(reactor: ReactorBase) -> bool:
+def _is_monotonic(reactor: ReactorBase) -> bool:
     before = time.monotonic()
     return before <= reactor.seconds() <= time.monotonic()

@@ -1,7 +1,7 @@
 """
-What requests are about, for lines that people read.
+Request summaries for logs.
 
-That is the names, keys and numbers in them, and never a value, a password or a token.
+A summary contains keys, names and numbers, but never values, passwords or tokens.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 from twistedetcd.descriptors import is_repeated
 
 SUBJECTS_MAX = 1000
-"""The most that is told of one request: a large transaction has a line that can still be read."""
+"""Maximum number of entries in a request summary, to keep a large transaction's log line readable."""
 _FEW = 10
 _SHOWN = (
     "key",
@@ -34,7 +34,7 @@ _SHOWN = (
 
 
 def subjects(requests: Iterable[Message]) -> Iterator[dict[str, str | int]]:
-    """The fields that are shown of each request, and of each message in it."""
+    """Yield the fields that are safe to log for each request and each of its nested messages."""
     messages = list(requests)
     count = 0
     while messages and count < SUBJECTS_MAX:
@@ -51,10 +51,10 @@ def subjects(requests: Iterable[Message]) -> Iterator[dict[str, str | int]]:
 
 
 def in_short(requests: Iterable[Message]) -> str:
-    """The first few subjects, as a text."""
+    """Return a JSON summary of requests for logging, truncated to ten entries."""
     return json.dumps(list(islice(subjects(requests), _FEW)))
 
 
 def _text(data: bytes) -> str:
-    """Bytes as text from which they can be told: those that are no text, and backslashes, are escaped."""
+    """Decode bytes for logging without ambiguity, escaping backslashes and invalid UTF-8."""
     return data.replace(b"\\", b"\\\\").decode("utf-8", "backslashreplace")

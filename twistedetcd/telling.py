@@ -1,8 +1,8 @@
 """
-Log lines in etcd's words, which operators and their tools look for.
+Structured logging with etcd's message texts, which operators and their tools match.
 
-The words alone are the message of a JSON line, and the details its fields, as with etcd.  Other logs, such as
-``twistd.log``, have the details behind the words.
+As in etcd, JSON output has a fixed message and separate fields.  Text logs such as ``twistd.log`` append the
+fields to the message.
 """
 
 from __future__ import annotations
@@ -11,32 +11,32 @@ from collections.abc import Callable
 from typing import Any
 
 MESSAGE = "etcd_message"
-"""The name under which an event has the words alone."""
+"""The log event key that holds the message without its fields."""
 
 
 def tell(emit: Callable[..., None], words: str, **details: object) -> None:
     """
-    Log an event.
+    Log a fixed message with structured fields.
 
     Args:
-        emit: The method of a `twisted.logger.Logger` for its level.
-        words: What etcd says, letter by letter; no braces.
-        details: The fields, with underscores where etcd has dashes.
+        emit: The `twisted.logger.Logger` method for the desired level.
+        words: The message, exactly as etcd logs it; must not contain braces.
+        details: The fields, named with underscores where etcd uses hyphens.
     """
     shown = "".join(f" {name}={{{name}}}" for name in details)
     emit(words + shown, **{MESSAGE: words}, **details)
 
 
 def place(host: str, port: int) -> str:
-    """An address as etcd's lines have it."""
+    """Format ``host:port`` for logging, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def place_of(address: Any) -> str:
-    """The other end of a connection, as etcd's lines have it; that of a Unix socket has no address."""
+    """Format a connection's remote address as etcd logs it: ``host:port``, or ``@`` for a Unix socket."""
     return place(address.host, address.port) if hasattr(address, "host") else "@"
 
 
 def seconds(value: float) -> str:
-    """A duration as etcd's lines have it."""
+    """Format a duration for logging, such as ``1.5s``."""
     return f"{value:.6g}s"

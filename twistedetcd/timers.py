@@ -1,8 +1,8 @@
 """
-Delayed calls, ordered by their times; those of the same time in the order in which they were set.
+A heap of delayed calls, ordered by time and then by scheduling order.
 
-A subclass has the clock, and makes the calls: one for a reactor (`twistedetcd.steady`), and those
-that simulations run on (`twistedetcd.testing.clock`).
+Subclasses supply the clock and run the calls: `twistedetcd.steady` for real reactors, and
+`twistedetcd.testing.clock` for simulations.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from zope.interface import implementer
 
 USELESS_MAX = 50
-"""How many entries of cancelled or moved calls may stay; more if at least as many entries are valid."""
+"""The timer heap is compacted when stale entries exceed both this number and half of the heap."""
 
 
 @implementer(IDelayedCall)
 class TimedCall:
-    """A delayed call."""
+    """A delayed call scheduled on `Timers`."""
 
     __slots__ = ("_timers", "arguments", "function", "keywords", "number", "over", "time")
 
@@ -41,17 +41,17 @@ class TimedCall:
         self.keywords = keywords
         self.over: type[Exception] | None = None
         self.number = 0
-        """The number of its valid entry among the timers."""
+        """The sequence number of this call's current heap entry; entries with other numbers are stale."""
 
     def __repr__(self) -> str:
         return f"<call of {self.function} at {self.time}>"
 
     def getTime(self) -> float:
-        """When it will be made."""
+        """Return the time at which the call is scheduled to run."""
         return self.time
 
     def active(self) -> bool:
-        """Whether it will be made."""
+        """Return whether the call is still pending."""
         return self.over is None
 
     def cancel(self) -> None:
@@ -61,18 +61,18 @@ class TimedCall:
         self._timers.forget()
 
     def reset(self, secondsFromNow: float) -> None:
-        """Move the call to so many seconds from now."""
+        """Reschedule the call to run ``secondsFromNow`` seconds from now."""
         self._move(self._timers.seconds() + secondsFromNow)
 
     def delay(self, secondsLater: float) -> None:
-        """Move the call by so many seconds."""
+        """Postpone the call by ``secondsLater`` seconds."""
         self._move(self.time + secondsLater)
 
     def _move(self, time: float) -> None:
         self._check()
         sooner = time < self.time
         self.time = time
-        if sooner:  # else its entry is moved when it is due by it: some calls are delayed again and again
+        if sooner:  # a postponed call is requeued lazily by `take`, since some are postponed repeatedly
             self._timers.push(self)
             self._timers.forget()
 
@@ -83,23 +83,23 @@ class TimedCall:
 
 @implementer(IReactorTime)
 class Timers:
-    """Delayed calls, the next one first."""
+    """A base class for clocks that keeps delayed calls in a min-heap."""
 
     def __init__(self) -> None:
         self._heap: list[tuple[float, int, TimedCall]] = []
-        self._made = self._useless = 0
+        self._made = self._stale = 0
 
     def seconds(self) -> float:
-        """The time."""
+        """Return the current time in seconds; subclasses implement this."""
         raise NotImplementedError
 
     def callLater(self, delay: float, callable: Callable[..., object], *args: Any, **kw: Any) -> TimedCall:
         """See `IReactorTime`."""
-        assert delay >= 0, f"{delay} seconds from now are in the past"
+        assert delay >= 0, f"negative delay: {delay} seconds"
         now = self.seconds()
         time = now + delay
         if delay and time <= now:
-            time = nextafter(now, inf)  # so that a delay, however short, always moves the time
+            time = nextafter(now, inf)  # a nonzero delay must advance the clock despite rounding
         call = TimedCall(self, time, callable, args, kw)
         self.push(call)
         return call
@@ -109,25 +109,25 @@ class Timers:
         return [call for _, number, call in self._heap if call.over is None and number == call.number]
 
     def push(self, call: TimedCall) -> None:
-        """Add an entry for a call at its time."""
+        """Add a heap entry for a call at its scheduled time."""
         self._made = call.number = self._made + 1
         heappush(self._heap, (call.time, self._made, call))
 
     def forget(self) -> None:
-        """Count an entry that has become void; when most are, all void ones are removed."""
-        self._useless += 1
-        if self._useless > USELESS_MAX and 2 * self._useless > len(self._heap):
-            self._useless = 0
-            self._heap[:] = [entry for entry in self._heap if _counts(entry)]
+        """Count a stale heap entry, and compact the heap once most entries are stale."""
+        self._stale += 1
+        if self._stale > USELESS_MAX and 2 * self._stale > len(self._heap):
+            self._stale = 0
+            self._heap[:] = [entry for entry in self._heap if _is_live(entry)]
             heapify(self._heap)
 
     def take(self, until: float, newest: float = inf) -> TimedCall | None:
         """
-        Remove and return the next call if it is due; the caller must make it now.
+        Remove and return the next call if it is due; the caller must run it immediately.
 
         Args:
-            until: The call must be due at this time or before.
-            newest: The entry's number must not be higher; later entries have higher ones.
+            until: The call must be due at or before this time.
+            newest: The highest sequence number to accept, to exclude calls that were scheduled later.
         """
         heap = self._heap
         while heap and heap[0][0] <= until and heap[0][1] <= newest:
@@ -143,9 +143,9 @@ class Timers:
 
     @property
     def next_time(self) -> float | None:
-        """When the next call may be due; ``None`` if there is none."""
+        """The earliest time at which a call may be due; ``None`` if no call is pending."""
         heap = self._heap
-        while heap and not _counts(heap[0]):
+        while heap and not _is_live(heap[0]):
             heappop(heap)
         return heap[0][0] if heap else None
 
@@ -154,6 +154,6 @@ class Timers:
         self._heap.clear()
 
 
-def _counts(entry: tuple[float, int, TimedCall]) -> bool:
+def _is_live(entry: tuple[float, int, TimedCall]) -> bool:
     _, number, call = entry
     return call.over is None and number == call.number

@@ -1,7 +1,7 @@
 """
-Maps and sets in key order, for many keys that come and go: those of the ``BTrees`` package.
+Sorted maps and sets for large, frequently changing key sets, from the ``BTrees`` package.
 
-That package is fast in C only, which PyPy cannot use well.  There `twistedetcd.ordered` takes its place.
+``BTrees`` is fast only with its C extension, which PyPy cannot use well, so PyPy gets `twistedetcd.ordered`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ else:
     from BTrees.OOBTree import OOTreeSet
 
     class OOBTree(SmallLeaved):
-        """With leaves of four times the usual size: a million keys take 12 MB less, and no more time."""
+        """A B-tree with four times the default leaf size: as fast, and 12 MB smaller per million keys."""
 
         max_leaf_size = 126
 

@@ -1,9 +1,9 @@
 """
-Slow work, done a slice at a time.
+Cooperative execution of long-running operations.
 
-A million keys cannot be read, deleted or hashed within one reactor turn.  So such work is a generator: each
-``next()`` does a slice of it, and its return value is the result.  The caller decides what happens between
-two slices; most work is done within its first one.
+Reading, deleting or hashing a million keys at once would block the reactor.  Such an operation is a
+generator: each ``next()`` runs one bounded slice, and the generator's return value is the result.  The
+caller decides what runs between slices.  Most operations finish in their first slice.
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from typing import Final, TypeVar
 from twistedetcd.interfaces import Work
 
 SLICE_KEYS: Final = 1000
-"""Keys that are read or changed in one slice: some milliseconds."""
+"""Number of keys read or changed before yielding to the reactor; this takes a few milliseconds."""
 
 SLICE_BYTES: Final = 4 * 1024 * 1024
-"""Bytes of records that take as long."""
+"""Bytes of records processed before yielding to the reactor; takes about as long as `SLICE_KEYS` keys."""
 
 T = TypeVar("T")
 
 
 class Pace:
     """
-    Tells when a slice is done.
+    A budget of keys that decides when a long-running operation should yield to the reactor.
 
-    All parts of one piece of work share one, so that many small parts make a slice as well.
+    All steps of an operation share one budget, so that many small steps also cause a yield.
     """
 
     __slots__ = ("_left",)
@@ -34,19 +34,19 @@ class Pace:
         self._left = SLICE_KEYS
 
     def tired(self) -> bool:
-        """Whether the slice is done: if so, ``yield`` before anything else is begun."""
+        """Return whether the key budget is spent.  If so, it is reset and the caller must ``yield``."""
         if self._left > 0:
             return False
         self._left = SLICE_KEYS
         return True
 
     def spend(self, keys: int) -> None:
-        """Count keys that were read or changed."""
+        """Charge keys that were read or changed to the budget."""
         self._left -= keys
 
 
 def finish(work: Work[T]) -> T:
-    """Do all slices at once; returns the result."""
+    """Run a generator-based operation to completion and return its result."""
     while True:
         try:
             next(work)
@@ -56,7 +56,7 @@ def finish(work: Work[T]) -> T:
 
 
 def begin(work: Work[T]) -> T | Work[T]:
-    """Do the first slice; returns the result if that was all, else the work."""
+    """Advance a generator-based operation once; return its result if it finished, else the generator."""
     try:
         next(work)
     except StopIteration as end:
