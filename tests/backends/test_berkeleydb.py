@@ -5,9 +5,13 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from random import Random
+from threading import Thread
+from unittest import mock
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from tests.interop.servers import LONG
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.berkeleydb import BerkeleyDBBackend, BerkeleyDBFactory
 from twistedetcd.errors import BackendError
@@ -29,11 +33,97 @@ class BerkeleyDBConformanceTests(BackendKit, SynchronousTestCase):
     """The contract."""
 
     factory = BerkeleyDBFactory()
+    cache_bytes = berkeleydb.CACHE_BYTES if LONG else berkeleydb.CACHE_BYTES_MIN
+    space_ratio_max = 1.5
 
     def setUp(self) -> None:
         if berkeleydb.db is None:
             raise SkipTest("needs berkeleydb")
+        self.patch(self.factory, "open", self.open_in)
         super().setUp()
+
+    def open_in(self, directory, **options):
+        return BerkeleyDBBackend(directory, self.cache_bytes)
+
+    def test_fragment_boundaries(self):
+        """Values around each length at which the layout changes can be read, overwritten and deleted."""
+        draw = Random(1)
+        lengths = [
+            max(0, pages * 4064 + fragments * 960 + offset)
+            for pages in range(3)
+            for fragments in range(5)
+            for offset in range(-2, 3)
+        ]
+        keys = [b"k" + bytes(number) for number in range(len(lengths))]  # These resemble fragment keys.
+        for _ in range(3):
+            draw.shuffle(lengths)
+            values = dict(zip(keys, map(draw.randbytes, lengths), strict=True))
+            self.backend.write({BUCKET: values})
+            self.reopen()
+            self.assertEqual(values, dict(self.content()))
+        self.backend.write({BUCKET: dict.fromkeys(keys)})
+        self.assertLessEqual(self.backend.size_in_use_bytes(), 8 * 4096)
+
+    def test_space_overhead(self):
+        """The overhead is bounded for values just above the overflow threshold or the page size."""
+        for length in (1100, 2100, 4200):
+            before = self.backend.size_bytes()
+            self.backend.write({BUCKET: {b"%d%013d" % (length, n): bytes(length) for n in range(300)}})
+            self.assertLess(self.backend.size_bytes() - before, self.space_ratio_max * 300 * length)
+
+    def test_failed_batch(self):
+        """No part of a batch is written if its undo log cannot be."""
+        self.write(a="1", b="1")
+        with mock.patch.object(berkeleydb.UndoLog, "save", side_effect=[None, OSError(28, "No space")]):
+            self.assertRaises(BackendError, self.write, a="2", b="2")
+        self.assertEqual([(b"a", b"1"), (b"b", b"1")], self.content())
+
+    def test_reading_during_page_splits(self):
+        """Views see whole batches while the writer thread splits, frees and evicts their pages."""
+
+        def state(step):
+            return {
+                b"%04d" % n: bytes([step]) * (n * step % 6000 + 1) for n in range(step, 900, step % 3 + 1)
+            }
+
+        def work():
+            for step in range(1, 12):
+                self.backend.write({BUCKET: dict.fromkeys(state(step - 1)) | state(step)})
+
+        self.backend.write({BUCKET: state(0)})
+        writer = Thread(target=work)
+        writer.start()
+        self.addCleanup(writer.join)
+        while writer.is_alive():
+            found = dict(self.content())
+            self.assertTrue(found == state(int(min(found))))
+        self.assertTrue(dict(self.content()) == state(11))
+
+
+class LegacyLayoutTests(BerkeleyDBConformanceTests):
+    """A file with one unnamed tree, as earlier releases created it."""
+
+    space_ratio_max = 4
+
+    def open_in(self, directory, **options):
+        path = os.path.join(directory, "db.berkeleydb", "store")
+        if not os.path.exists(path):
+            os.mkdir(os.path.dirname(path))
+            tree = berkeleydb.db.DB()
+            tree.set_pagesize(4096)
+            tree.set_flags(berkeleydb.db.DB_CHKSUM)
+            tree.open(path, dbtype=berkeleydb.db.DB_BTREE, flags=berkeleydb.db.DB_CREATE)
+            tree.close()
+        return super().open_in(directory)
+
+    def test_layout_is_kept(self):
+        """Values are stored whole, so that an earlier release can still read the file."""
+        self.write(a="v" * 1100)
+        self.close_all()
+        tree = berkeleydb.db.DB()
+        self.addCleanup(tree.close)
+        tree.open(os.path.join(self.backend.path, "store"), flags=berkeleydb.db.DB_RDONLY)
+        self.assertEqual([(b"\xfckey", b""), (b"\xfckeya", b"v" * 1100)], tree.items())
 
 
 class FilesTests(SynchronousTestCase):

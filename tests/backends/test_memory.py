@@ -1,8 +1,10 @@
 """The engine in memory."""
 
+from unittest import mock
+
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.backends.memory import MemoryFactory
+from twistedetcd.backends.memory import MemoryBackend, MemoryFactory
 from twistedetcd.testing.backend import BackendKit
 
 
@@ -11,3 +13,16 @@ class MemoryConformanceTests(BackendKit, SynchronousTestCase):
 
     factory = MemoryFactory()
     durable = False
+
+    def test_suite_detects_stale_free_space(self):
+        """The suite fails a backend that does not notice when its free space is reused."""
+        size = free = 0
+
+        def size_in_use_bytes(backend):
+            nonlocal size, free
+            size = max(size, backend.size_bytes())
+            free = max(free, size - backend.size_bytes())
+            return size - free
+
+        with mock.patch.object(MemoryBackend, "size_in_use_bytes", size_in_use_bytes):
+            self.assertRaises(self.failureException, self.test_reused_space_counts_as_used)

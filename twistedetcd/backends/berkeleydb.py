@@ -1,9 +1,13 @@
 """
-Berkeley DB, an engine with a log of its own.
+The Berkeley DB backend.
 
-All buckets are in one B-tree, under keys that begin with the bucket: so a bucket needs no handle that an
-older view could not use.  Readers have snapshots, which lock nothing; the one writer has ordinary
-transactions.
+All buckets share one ordered map, under keys that begin with the name of the bucket.
+
+Berkeley DB's snapshot isolation (``DB_MULTIVERSION``) is not used.  It keeps old page versions in the cache,
+and once they fill it, as in any large compaction, it scans the cache for each page that it allocates.
+Instead, the writer saves the old value of each key in the `UndoLog` of every state that can still be read.
+A mutex replaces Berkeley DB's page locks.  The writer holds it for one record at a time, and not while it
+syncs a commit or a checkpoint.
 """
 
 from __future__ import annotations
@@ -16,7 +20,9 @@ from typing import Any, ClassVar
 from twisted.plugin import IPlugin
 from zope.interface import implementer
 
-from twistedetcd.backends.locking import LOCK_FILE, locked
+from twistedetcd.backends.berkeleydb_file import PAGE_BYTES, RecordFile
+from twistedetcd.backends.locking import LOCK_FILE, FairLock, locked
+from twistedetcd.backends.undo import UndoLog
 from twistedetcd.errors import BackendError
 from twistedetcd.interfaces import (
     Batch,
@@ -36,110 +42,82 @@ CACHE_BYTES = 64 << 20
 CACHE_BYTES_MIN = 1 << 20
 LOG_FILE_BYTES = 16 << 20
 """The length of a log file, and how much is logged between two checkpoints, which make older files go."""
-LOCKS_MAX = 200_000
-"""A transaction locks each page that it changes, up to a `Batch` of 64 MiB."""
-COUNT_AGAIN = 16
-"""Free pages are counted again when one in so many keys was deleted."""
-PAGE_BYTES = 4096
-"""Berkeley DB needs a disk that writes pages whole; if one is not, its checksum says so after a power cut."""
+_SCAN_RECORDS = 128  # limits on what a range reads while it holds the mutex
+_SCAN_BYTES = 256 << 10
 _KEY_BYTES_MAX = 500
 _HOME = "db.berkeleydb"
-_FILE = "store"
 
 
 @implementer(IReadTransaction)
 class BerkeleyDBView:
-    """A transaction with a snapshot."""
+    """A committed state: the current records, overlaid with the undo log of that state."""
 
     def __init__(self, backend: BerkeleyDBBackend) -> None:
         self._backend = backend
-        self._cursors: dict[int, Any] = {}
-        self._closed = False
         self._begin()
 
     def _begin(self) -> None:
-        try:
-            self._transaction = self._backend.environment.txn_begin(flags=db.DB_TXN_SNAPSHOT)
-            self._backend.tree.get(b"", txn=self._transaction)  # its snapshot is of the first read
-        except db.DBError as error:
-            self._closed = True
-            raise self._backend.unreadable(error) from error
+        with self._backend.mutex:
+            self._undo = self._backend.latest()
+            self._undo.views.add(self)
 
     def get(self, bucket: bytes, key: bytes) -> bytes | None:
-        try:
-            found: bytes | None = self._backend.tree.get(_prefix(bucket) + key, txn=self._transaction)
-        except db.DBError as error:
-            raise self._backend.unreadable(error) from error
-        return found
+        found = self.get_many(bucket, (key,))
+        return found[0] if found else None
 
     def get_many(self, bucket: bytes, keys: Sequence[bytes]) -> list[bytes]:
-        prefix, get, transaction = _prefix(bucket), self._backend.tree.get, self._transaction
+        prefix, undo, get = _prefix(bucket), self._undo, self._backend.file.get
+        end = undo.ends.get(bucket, b"")
+        names = [prefix + key for key in keys]
         try:
-            found = [get(prefix + key, txn=transaction) for key in keys]
-        except db.DBError as error:
+            with self._backend.mutex:
+                found = [undo[name] if name in undo else get(name) for name in names if name < end]
+        except (db.DBError, OSError) as error:
             raise self._backend.unreadable(error) from error
         return [value for value in found if value is not None]
 
     def range(self, bucket: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         prefix = _prefix(bucket)
-        cut, last = len(prefix), _behind(prefix) if end is None else prefix + end
-        cursor = self._cursor()
+        position = prefix + (start or b"\0")  # The bare prefix only records that the bucket exists.
+        stop = self._undo.ends.get(bucket, b"")
+        if end is not None:
+            stop = min(stop, prefix + end)
+        while position < stop and (records := self._scan(position, stop)):
+            for key, value in records:
+                if value is not None:
+                    yield key[len(prefix) :], value
+            position = records[-1][0] + b"\0"
+
+    def _scan(self, start: bytes, end: bytes) -> Sequence[tuple[bytes, bytes | None]]:
+        """Return the next run of unchanged records, or else the next changed one."""
         try:
-            record = cursor.set_range(prefix + (start or b"\0"))  # the prefix alone is the bucket's mark
-            while record is not None and record[0] < last:
-                yield record[0][cut:], record[1]
-                record = cursor.next()
-        except db.DBError as error:
+            with self._backend.mutex:
+                changed = self._undo.next_key(start, end)
+                records = self._backend.file.items(start, changed, _SCAN_RECORDS, _SCAN_BYTES)
+                return records if records or changed == end else [(changed, self._undo[changed])]
+        except (db.DBError, OSError) as error:
             raise self._backend.unreadable(error) from error
-        finally:
-            self._close_cursor(cursor)
 
     def buckets(self) -> list[bytes]:
-        names = []
-        cursor = self._cursor()
-        try:
-            record = cursor.set_range(b"\0")
-            while record is not None:
-                names.append(_bucket(record[0]))
-                record = cursor.set_range(_behind(_prefix(names[-1])))
-        except db.DBError as error:
-            raise self._backend.unreadable(error) from error
-        finally:
-            self._close_cursor(cursor)
-        return sorted(names)
-
-    def _cursor(self) -> Any:
-        cursor = self._backend.tree.cursor(self._transaction)
-        self._cursors[id(cursor)] = cursor
-        return cursor
-
-    def _close_cursor(self, cursor: Any) -> None:
-        if self._cursors.pop(id(cursor), None) is not None:
-            cursor.close()
-
-    def _end(self) -> None:
-        for cursor in list(self._cursors.values()):
-            self._close_cursor(cursor)
-        self._transaction.abort()
+        return sorted(self._undo.ends)
 
     def renew(self) -> None:
-        self._end()
+        self.close()
         self._begin()
 
     def close(self) -> None:
-        if not self._closed:
-            self._closed = True
-            self._end()
+        # No lock is taken: the garbage collector may close a view in a thread that holds the mutex.
+        self._undo.views.discard(self)
 
 
 @implementer(IBackend, IBoundedBatches)
 class BerkeleyDBBackend:
     """
-    One environment of Berkeley DB, with one tree.
+    A Berkeley DB environment with one file.
 
     Args:
         directory: The environment's directory is made here.
-        cache_bytes: Memory for pages, those included that only older views see.
+        cache_bytes: The size of the page cache.
 
     Raises:
         BackendError: Locked by another process, of another format, or not readable.
@@ -152,37 +130,21 @@ class BerkeleyDBBackend:
         self.path = home = os.path.join(directory, _HOME)
         self._lock = locked(os.path.join(directory, LOCK_FILE), home)
         self.environment = environment = db.DBEnv()
-        self._known: set[bytes] = set()
-        self._deleted = self._size = 0
-        self._free = -1
+        self.mutex = FairLock()
+        """Guards the file and the undo logs."""
+        self._undo_logs: list[UndoLog] = []
+        """Oldest first.  The last one is always maintained, for views that are opened during a write."""
         try:
             _prepare(home)
             environment.set_cachesize(cache_bytes >> 30, cache_bytes & (1 << 30) - 1)
-            environment.set_lk_max_locks(LOCKS_MAX)
-            environment.set_lk_max_objects(LOCKS_MAX)
             environment.set_lg_max(LOG_FILE_BYTES)
             environment.log_set_config(db.DB_LOG_AUTO_REMOVE, 1)
-            parts = db.DB_INIT_TXN | db.DB_INIT_LOG | db.DB_INIT_LOCK | db.DB_INIT_MPOOL
+            parts = db.DB_INIT_TXN | db.DB_INIT_LOG | db.DB_INIT_MPOOL
             environment.open(
                 home, parts | db.DB_CREATE | db.DB_RECOVER | db.DB_PRIVATE | db.DB_THREAD, mode=0o600
             )
-            self.tree = db.DB(environment)
-            self.tree.set_get_returns_none(2)
-            self.tree.set_pagesize(PAGE_BYTES)
-            self.tree.set_flags(db.DB_CHKSUM)
-            transaction = environment.txn_begin()
-            self.tree.open(
-                _FILE,
-                dbtype=db.DB_BTREE,
-                flags=db.DB_CREATE | db.DB_THREAD | db.DB_MULTIVERSION,
-                mode=0o600,
-                txn=transaction,
-            )
-            transaction.commit()
-            self._count()
-            view = self.read()
-            self._known.update(view.buckets())
-            view.close()
+            self.file = RecordFile(environment)
+            self._undo_logs.append(UndoLog(home, _bucket_ends(self.file)))
         except db.DBRunRecoveryError as error:
             self.close()
             raise BackendError(
@@ -193,69 +155,84 @@ class BerkeleyDBBackend:
         except (db.DBError, OSError) as error:
             self.close()
             raise BackendError(f"cannot open {home}: {_reason(error)}") from error
-        except BackendError:
-            self.close()
-            raise
 
     def read(self) -> BerkeleyDBView:
         return BerkeleyDBView(self)
 
+    def latest(self) -> UndoLog:
+        """Return the undo log of the last committed state.  The caller holds the mutex."""
+        return self._undo_logs[-1]
+
+    def _discard_unused_logs(self) -> None:
+        """Close the undo logs of earlier states that no view reads any more."""
+        for undo in self._undo_logs[:-1]:
+            if not undo.views:
+                with self.mutex:
+                    self._undo_logs.remove(undo)
+                undo.close()
+
     def write(self, batch: Batch) -> None:
-        transaction = None
+        self._discard_unused_logs()
+        ends = dict(self._undo_logs[-1].ends)
         try:
             transaction = self.environment.txn_begin()
-            for bucket, values in batch.items():
-                self._write_bucket(transaction, bucket, values)
-            ending, transaction = transaction, None
-            ending.commit()
-            self._known.update(batch)
-            self.environment.txn_checkpoint(LOG_FILE_BYTES >> 10)
-            self._count()
-        except db.DBError as error:
-            if transaction is not None:
-                with suppress(db.DBError):
+            try:
+                for bucket, values in batch.items():
+                    ends[bucket] = self._write_bucket(transaction, bucket, values, ends.get(bucket))
+            except BaseException:
+                with self.mutex, suppress(db.DBError):  # The first error is the one to report.
                     transaction.abort()
+                raise
+            # A commit that fails rolls pages back, so it needs the mutex; the slow sync does not.
+            with self.mutex:
+                transaction.commit(db.DB_TXN_NOSYNC)
+            self.environment.log_flush()
+            with self.mutex:
+                self._undo_logs.append(UndoLog(self.path, ends))
+            self.environment.txn_checkpoint(LOG_FILE_BYTES >> 10)
+            self.file.measure()
+        except (db.DBError, OSError) as error:
             raise BackendError(f"cannot write to {self.path}: {_reason(error)}") from error
 
-    def _write_bucket(self, transaction: Any, bucket: bytes, values: Mapping[bytes, bytes | None]) -> None:
-        prefix, put = _prefix(bucket), self.tree.put
-        if bucket not in self._known:
-            put(prefix, b"", txn=transaction)
-        for key in sorted(values):
-            value = values[key]
-            if value is not None:
-                put(prefix + key, value, txn=transaction)
-            else:
-                with suppress(db.DBNotFoundError):
-                    self.tree.delete(prefix + key, txn=transaction)
-                    self._deleted += 1
-
-    def _count(self) -> None:
-        """
-        Count the pages, in the thread that writes: where else it would wait for the writer's locks.
-
-        Free ones can only be found by going through all, which is done when many keys were deleted.
-        """
-        found = self.tree.stat(flags=db.DB_FAST_STAT)
-        self._size = found["pagecnt"] * found["pagesize"]
-        if self._free < 0 or self._deleted * COUNT_AGAIN > found["nkeys"]:
-            self._deleted = 0
-            self._free = self.tree.stat()["free"] * found["pagesize"]
+    def _write_bucket(
+        self, transaction: Any, bucket: bytes, values: Mapping[bytes, bytes | None], end: bytes | None
+    ) -> bytes:
+        """Write to a bucket whose keys are below ``end`` (``None`` if it is new); return its new end."""
+        prefix, file = _prefix(bucket), self.file
+        if end is None:
+            end = prefix + b"\0"
+            with self.mutex:
+                file.put(transaction, prefix, b"")
+        for name in sorted(values):
+            key, value = prefix + name, values[name]
+            with self.mutex:
+                if key < end:
+                    old = file.get(key)
+                    for undo in self._undo_logs:
+                        undo.save(bucket, key, old)
+                    if old is not None:
+                        file.delete(transaction, key, old)
+                else:
+                    end = key + b"\0"
+                if value is not None:
+                    file.put(transaction, key, value)
+        return end
 
     def size_bytes(self) -> int:
-        return self._size
+        return self.file.size_bytes
 
     def size_in_use_bytes(self) -> int:
-        return self._size - self._free
+        return self.file.size_in_use_bytes
 
     def unreadable(self, error: Exception) -> BackendError:
         """Return the error to raise when a read failed."""
         return BackendError(f"cannot read {self.path}: {_reason(error)}")
 
     def close(self) -> None:
-        with suppress(db.DBError, AttributeError):
+        for undo in self._undo_logs:
+            undo.close()
+        with suppress(db.DBError):
             self.environment.txn_checkpoint()  # so that the next start has nothing to do again
-            self.tree.close()
         with suppress(db.DBError):
             self.environment.close()
         os.close(self._lock)
@@ -271,13 +248,15 @@ def _prefix(bucket: bytes) -> bytes:
     return bytes((255 - len(bucket),)) + bucket
 
 
-def _bucket(key: bytes) -> bytes:
-    return key[1 : 256 - key[0]]
-
-
-def _behind(prefix: bytes) -> bytes:
-    """A key after all that begin with a prefix."""
-    return prefix + b"\xff" * (_KEY_BYTES_MAX + 1)
+def _bucket_ends(file: RecordFile) -> dict[bytes, bytes]:
+    """Return for each bucket a key above all of its keys."""
+    ends = {}
+    last = file.key_before(b"\xff" * (_KEY_BYTES_MAX + 2))
+    while last is not None:
+        bucket = last[1 : 256 - last[0]]
+        ends[bucket] = last + b"\0"
+        last = file.key_before(_prefix(bucket))
+    return ends
 
 
 def _prepare(home: str) -> None:

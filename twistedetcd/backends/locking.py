@@ -1,22 +1,24 @@
-"""Keeps a directory's engine, whichever it is, to one member."""
+"""Locks that backends use between processes and between threads."""
 
 from __future__ import annotations
 
 import fcntl
 import os
+from threading import Lock
 
 from twistedetcd.errors import BackendError
 
 LOCK_FILE = "db.lock"
 
 
-def locked(lock_path: str, path: str) -> int:
+def locked(lock_path: str, path: str, shared: bool = False) -> int:
     """
     Lock a store against other processes, and other backends of this one.
 
     Args:
         lock_path: The file that is locked; it is made, and stays.
         path: The store's, for errors.
+        shared: Exclude only writers.  This needs no write access, but the file must exist.
 
     Returns:
         The descriptor; closing it ends the lock.
@@ -25,14 +27,33 @@ def locked(lock_path: str, path: str) -> int:
         BackendError: The store is in use, or the file cannot be opened.
     """
     try:
-        descriptor = os.open(lock_path, os.O_RDWR | os.O_CREAT, 0o600)
+        descriptor = os.open(lock_path, os.O_RDONLY if shared else os.O_RDWR | os.O_CREAT, 0o600)
     except OSError as error:
         raise BackendError(f"cannot open {lock_path}: {error.strerror}") from error
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
     except OSError as error:
         os.close(descriptor)
         if isinstance(error, BlockingIOError):
             raise BackendError(f"{path} is in use by another member") from error
         raise BackendError(f"cannot lock {lock_path}: {error.strerror}") from error
     return descriptor
+
+
+class FairLock:
+    """
+    A mutex that a thread cannot take again ahead of another thread that is already waiting.
+
+    With a plain lock, a writer that locks once per record would starve readers for a whole batch.
+    """
+
+    def __init__(self) -> None:
+        self._turnstile = Lock()
+        self._lock = Lock()
+
+    def __enter__(self) -> None:
+        with self._turnstile:
+            self._lock.acquire()
+
+    def __exit__(self, *exception: object) -> None:
+        self._lock.release()

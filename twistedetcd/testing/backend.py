@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import os
 import random
+from hashlib import shake_128
 from threading import Thread
 from typing import TYPE_CHECKING, ClassVar
 
@@ -44,12 +45,14 @@ class BackendKit(_Case):
     Attributes:
         factory: Makes the engine.
         durable: Whether what was written is there again after `IBackend.close` and another open.
+        cache_bytes: The size of the backend's cache, as `factory` opens it.  One test stores ten times that.
         backend: The engine under test, new and empty for each test.
         directory: Where it is.
     """
 
     factory: ClassVar[IBackendFactory]
     durable: ClassVar[bool] = True
+    cache_bytes: ClassVar[int] = 1 << 20
 
     def setUp(self) -> None:
         self.directory = os.path.abspath(self.mktemp())
@@ -431,6 +434,53 @@ class BackendKit(_Case):
             self.backend.write({BUCKET: dict.fromkeys(names, b"%d" % (step % 10) * 1000)})
         self.assertLess(self.backend.size_bytes(), 10 * 100 * 1000)
 
+    def test_reused_space_counts_as_used(self) -> None:
+        """The quota relies on the size in use, so it must grow again when writes reuse free pages."""
+        for turn, length in enumerate((3500, 1100, 200, 9000)):
+            names = [b"%d/%06d" % (turn, number) for number in range(1_000_000 // length)]
+            step = len(names) // 8
+            for first in range(0, len(names), step):
+                self.backend.write({BUCKET: _random_values(names[first : first + step], length)})
+                in_use = self.backend.size_in_use_bytes()
+                self.assertGreaterEqual(in_use, first * length * 3 // 4)
+                self.assertLessEqual(in_use, self.backend.size_bytes())
+            # The last record stays, so that the backend cannot simply truncate its file.
+            self.backend.write({BUCKET: dict.fromkeys(names[:-1])})
+            self.backend.write({b"other": {b"a": b"1"}})
+
+    def test_deleting_few_large_values_frees_space(self) -> None:
+        """The size in use follows the bytes that are deleted, however small their share of the keys is."""
+        large = [b"large%d" % number for number in range(4)]
+        self.backend.write({BUCKET: _random_values(large, 500_000)})
+        self.backend.write({BUCKET: {b"small%04d" % number: b"v" for number in range(_MANY)}})
+        if self.durable:
+            self.reopen()
+        before = self.backend.size_in_use_bytes()
+        self.assertGreaterEqual(before, 2_000_000)
+        self.backend.write({BUCKET: dict.fromkeys(large)})
+        self.backend.write({b"other": {b"a": b"1"}})
+        self.assertLess(self.backend.size_in_use_bytes(), before - 1_000_000)
+
+    def test_ten_times_the_cache(self) -> None:
+        """A store much larger than the cache can be compacted while a view still reads all of it."""
+        length, step = 7000, 500
+        names = [b"%09d" % number for number in range(10 * self.cache_bytes // length + 1)]
+        batches = [names[first : first + step] for first in range(0, len(names), step)]
+        for batch in batches:
+            self.backend.write({BUCKET: _random_values(batch, length)})
+        full = self.backend.size_in_use_bytes()
+        self.assertGreaterEqual(full, len(names) * length)
+        view = self.view()
+        for batch in batches:
+            self.backend.write({BUCKET: dict.fromkeys(batch)})
+        for batch in batches:
+            found = dict(view.range(BUCKET, batch[0], batch[-1] + b"\0"))
+            self.assertTrue(found == _random_values(batch, length), f"the view changed after {batch[0]!r}")
+        view.close()
+        self.backend.write({b"other": {b"a": b"1"}})
+        self.assertEqual([], self.content())
+        self.assertLess(self.backend.size_in_use_bytes(), full // 2)
+
     # Opening and closing.
 
     def test_reopen(self) -> None:
@@ -455,3 +505,8 @@ class BackendKit(_Case):
         self.write(a="2")
         self.reopen()
         self.assertEqual([(b"a", b"2")], self.content())
+
+
+def _random_values(keys: list[bytes], length: int) -> dict[bytes, bytes | None]:
+    """Return an incompressible value for each key; the same key always gets the same one."""
+    return {key: shake_128(key).digest(length) for key in keys}

@@ -1,0 +1,160 @@
+"""
+The layout of records in a Berkeley DB file, and the accounting of its pages.
+
+Berkeley DB moves a value longer than a quarter of a page to overflow pages of its own, so 1.1 KB would take
+4 KiB.  Larger pages only move that threshold, and disks do not write them atomically.  Instead, the part of a
+value that would leave an overflow page mostly empty is stored as short fragments, which share leaf pages.
+
+The file holds three B-trees:
+
+- ``records`` maps a key to the start of its value, followed by one byte with the number of fragments.
+- ``fragments`` maps the key, followed by one byte with a fragment's number, to that fragment.
+- ``empty`` has no records.  Its statistics count the free pages of the file without reading the used ones.
+
+A file in the legacy layout has one unnamed B-tree with whole values, and keeps that layout.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from typing import Any
+
+with suppress(ImportError):  # The backend's factory reports that the package is missing.
+    from berkeleydb import db
+
+PAGE_BYTES = 4096
+"""The disk must write a page atomically.  A page that a power failure has torn fails its checksum."""
+RECOUNT_RATIO = 16
+"""Counting free pages reads at most this many bytes for each byte written or deleted."""
+_OVERFLOW_BYTES = PAGE_BYTES - 32  # an overflow page without its header and checksum
+_FRAGMENT_BYTES = 960  # four fit into a leaf page, with their keys
+_FRAGMENTS_MAX = 3  # more would take as much space as the overflow page
+_FILE = "store"
+
+
+class RecordFile:
+    """
+    An ordered map in a Berkeley DB file.  The caller must not read while `put` or `delete` runs.
+
+    Args:
+        environment: An open ``DBEnv``.  Closing it closes the file.
+
+    Attributes:
+        size_bytes: The size of the file at the last call of `measure`.
+        size_in_use_bytes: The same without free pages.
+    """
+
+    def __init__(self, environment: Any) -> None:
+        try:
+            self._records = _open_tree(environment, "records")
+        except db.DBInvalidArgError:  # The file does not support named trees.
+            self._records = self._counted = _open_tree(environment, None)
+            self._fragments = None
+        else:
+            self._fragments = _open_tree(environment, "fragments")
+            self._counted = _open_tree(environment, "empty")
+        self._count_free_pages()
+        self.measure()
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value of a key, or ``None``."""
+        stored = self._records.get(key)
+        return None if stored is None else self._join(key, stored)
+
+    def items(self, start: bytes, end: bytes, count_max: int, bytes_max: int) -> list[tuple[bytes, bytes]]:
+        """Return the records in [``start``, ``end``), up to the one that reaches either limit."""
+        found = []
+        with closing(self._records.cursor()) as cursor:
+            record = cursor.set_range(start)
+            while record is not None and record[0] < end:
+                value = self._join(*record)
+                found.append((record[0], value))
+                bytes_max -= len(value)
+                if len(found) == count_max or bytes_max <= 0:
+                    break
+                record = cursor.next()
+        return found
+
+    def key_before(self, end: bytes) -> bytes | None:
+        """Return the greatest key below ``end``, or ``None``."""
+        with closing(self._records.cursor()) as cursor:
+            record = cursor.last() if cursor.set_range(end) is None else cursor.prev()
+        return None if record is None else bytes(record[0])
+
+    def _join(self, key: bytes, stored: bytes) -> bytes:
+        if self._fragments is None:
+            return stored
+        value = stored[:-1]
+        for number in range(stored[-1]):
+            fragment = self._fragments.get(key + bytes((number,)))
+            if fragment is None:
+                raise db.DBError(f"fragment {number} of record {key.hex()} is missing")
+            value += fragment
+        return value
+
+    def _split(self, key: bytes, value: bytes) -> Iterator[tuple[Any, bytes, bytes]]:
+        """Yield the tree, key and data of each item that stores a part of a record."""
+        if self._fragments is None:
+            yield self._records, key, value
+            return
+        pages, rest = divmod(len(value) + 1, _OVERFLOW_BYTES)
+        if rest > _FRAGMENTS_MAX * _FRAGMENT_BYTES:
+            head = len(value)
+        else:
+            head = (pages * _OVERFLOW_BYTES or _FRAGMENT_BYTES) - 1
+        offsets = range(head, len(value), _FRAGMENT_BYTES)
+        yield self._records, key, value[:head] + bytes((len(offsets),))
+        for number, offset in enumerate(offsets):
+            yield self._fragments, key + bytes((number,)), value[offset : offset + _FRAGMENT_BYTES]
+
+    def put(self, transaction: Any, key: bytes, value: bytes) -> None:
+        """Add a record whose key does not exist."""
+        for tree, name, data in self._split(key, value):
+            tree.put(name, data, transaction)
+            if self._free_bytes:
+                reused = min(self._free_bytes, _footprint(name, data))
+                self._free_bytes -= reused
+                self._estimated_bytes += reused
+
+    def delete(self, transaction: Any, key: bytes, value: bytes) -> None:
+        """Delete a record, given its current value."""
+        for tree, name, data in self._split(key, value):
+            tree.delete(name, transaction)
+            freed = _footprint(name, data)
+            self._free_bytes += freed
+            self._estimated_bytes += freed
+
+    def measure(self) -> None:
+        """
+        Update the sizes after a commit.
+
+        Berkeley DB counts free pages by reading each of them, and in the legacy layout all other pages too.
+        Between two counts, free space is therefore estimated from the records written and deleted.
+        """
+        size = self._counted.stat(flags=db.DB_FAST_STAT)["pagecnt"] * PAGE_BYTES
+        cost_bytes = size if self._fragments is None else self._free_bytes
+        if self._estimated_bytes * RECOUNT_RATIO > cost_bytes or self._free_bytes >= size:
+            self._count_free_pages()
+        self.size_bytes: int = size
+        self.size_in_use_bytes: int = size - self._free_bytes
+
+    def _count_free_pages(self) -> None:
+        self._free_bytes: int = self._counted.stat()["free"] * PAGE_BYTES
+        self._estimated_bytes = 0
+
+
+def _footprint(key: bytes, data: bytes) -> int:
+    """Estimate the space that an item takes in the file."""
+    if len(data) <= _OVERFLOW_BYTES // 4 - 10:  # Berkeley DB's threshold for overflow pages
+        return len(key) + len(data)
+    return len(key) + -(-len(data) // _OVERFLOW_BYTES) * PAGE_BYTES
+
+
+def _open_tree(environment: Any, name: str | None) -> Any:
+    tree = db.DB(environment)
+    tree.set_get_returns_none(2)
+    tree.set_pagesize(PAGE_BYTES)
+    tree.set_flags(db.DB_CHKSUM)
+    tree.open(_FILE, name, db.DB_BTREE, db.DB_CREATE | db.DB_THREAD | db.DB_AUTO_COMMIT, 0o600)
+    return tree

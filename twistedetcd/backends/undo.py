@@ -1,0 +1,63 @@
+"""Snapshot isolation for a backend that updates its records in place."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from tempfile import SpooledTemporaryFile
+
+from twistedetcd.trees import OOBTree
+
+MEMORY_BYTES_MAX = 4 << 20
+
+
+class UndoLog:
+    """
+    The values that keys had in one committed state, for those keys that have changed since.
+
+    This class is not thread-safe.
+
+    Args:
+        directory: Where values beyond `MEMORY_BYTES_MAX` are kept, in a file without a name.
+        ends: For each bucket of that state, a key above all of its keys.
+
+    Attributes:
+        ends: As given.  Keys from there on are invisible, so appending a record adds nothing to the log.
+        views: The open views of that state.
+    """
+
+    def __init__(self, directory: str, ends: Mapping[bytes, bytes]) -> None:
+        self.ends = ends
+        self.views: set[object] = set()
+        self._extents: OOBTree[bytes, tuple[int, int] | None] = OOBTree()
+        self._values = SpooledTemporaryFile(MEMORY_BYTES_MAX, dir=directory)  # noqa: SIM115
+
+    def __contains__(self, key: bytes) -> bool:
+        return key in self._extents
+
+    def __getitem__(self, key: bytes) -> bytes | None:
+        extent = self._extents[key]
+        if extent is None:
+            return None
+        offset, length = extent
+        self._values.seek(offset)
+        return self._values.read(length)
+
+    def save(self, bucket: bytes, key: bytes, value: bytes | None) -> None:
+        """Record the value of a key that is about to change; ``None`` if the key does not exist."""
+        if key >= self.ends.get(bucket, b"") or key in self._extents:
+            return
+        if value is None:
+            self._extents[key] = None
+        else:
+            self._extents[key] = self._values.seek(0, os.SEEK_END), self._values.write(value)
+
+    def next_key(self, start: bytes, end: bytes) -> bytes:
+        """Return the first changed key in [``start``, ``end``), or ``end`` if there is none."""
+        return next((key for key, _ in self._extents.items(start, end, False, True)), end)
+
+    def close(self) -> None:
+        """Discard the values."""
+        with suppress(OSError):  # Closing flushes values that are no longer needed, perhaps to a full disk.
+            self._values.close()
