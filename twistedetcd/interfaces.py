@@ -131,6 +131,9 @@ class IBackendFactory(Interface):
     Two further attributes are optional.  ``durable = False`` declares that the backend persists nothing,
     which allows the data directory to switch backends.  ``files`` lists the files and directories that the
     backend creates; they are removed after the data is migrated to a different backend.
+
+    An optional method ``open_read_only(directory)`` opens an existing store without writing to any file, or
+    raises `BackendError`.  Without it, offline commands read a write-protected store from a temporary copy.
     """
 
     name = Attribute("The lower-case name that selects this plugin in ``--backend``.")

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
@@ -297,3 +299,30 @@ class CutShortTests(SynchronousTestCase):
                     list(view.range(b"key", b"", None))
                 finally:
                     backend.close()
+
+
+LIMITED = """
+import resource, sys, tempfile
+from twistedetcd.backends.lmdb import LMDBBackend
+resource.setrlimit(resource.RLIMIT_AS, (16 << 30, 16 << 30))
+backends = [LMDBBackend(tempfile.mkdtemp(dir=sys.argv[1])) for _ in range(5)]
+for backend in backends:
+    backend.write({b"key": {b"a": b"1"}})
+    print(backend.capacity_bytes)
+LMDBBackend(sys.argv[1], map_bytes=1 << 40)
+"""
+
+
+class AddressSpaceTests(SynchronousTestCase):
+    """A process with limited address space."""
+
+    def test_limited(self):
+        """Several stores fit, the second as large as the first; an explicit size is never reduced."""
+        directory = self.mktemp()
+        os.mkdir(directory)
+        done = subprocess.run([sys.executable, "-c", LIMITED, directory], capture_output=True, text=True)
+        sizes = [int(word) for word in done.stdout.split()]
+        self.assertEqual(5, len(sizes), done.stderr)
+        self.assertEqual(sizes[0], sizes[1])
+        self.assertGreater(sizes[0], 4 << 30)
+        self.assertIn("not enough address space", done.stderr)

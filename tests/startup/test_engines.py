@@ -5,14 +5,18 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.errors import MemberError, StoreInDoubtError
+from twistedetcd.backends import berkeleydb
+from twistedetcd.errors import BackendError, MemberError, StoreInDoubtError
 from twistedetcd.interfaces import IBackend
 from twistedetcd.schema import CONSISTENT_INDEX, META
+from twistedetcd.startup import engines
 from twistedetcd.startup.engines import Replacement, defragmented, open_backend, remove_others
 
 FSYNC = os.fsync
@@ -186,3 +190,95 @@ class OthersTests(EnginesCase):
         error = self.assertRaises(MemberError, open_backend, "lmdb", self.directory)
         self.assertRegex(str(error), "backend names the store in .*store-1, which is not there")
         self.assertIn("db.lmdb", os.listdir(self.directory))
+
+
+class RemovalTests(EnginesCase):
+    """Removing an old store does not damage other references to its files."""
+
+    content = b"x" * 1000
+
+    def setUp(self):
+        super().setUp()
+        self.patch(engines, "FREED_BYTES", 300)
+        self.patch(engines, "time", mock.Mock())
+        self.old = Path(self.make("store-7/")).absolute() / "file"
+        self.old.write_bytes(self.content)
+        self.other = Path(self.mktemp()).absolute()
+
+    def remove(self):
+        remove_others(self.directory)
+        self.assertFalse(self.old.parent.exists())
+
+    def test_unreferenced(self):
+        """A file without other references is freed in steps."""
+        self.remove()
+        self.assertEqual(3, engines.time.sleep.call_count)
+
+    def test_hard_link(self):
+        """A hard link keeps the content."""
+        os.link(self.old, self.other)
+        self.remove()
+        self.assertEqual(self.content, self.other.read_bytes())
+
+    def test_open_reader(self):
+        """A program that has the file open can read it to the end."""
+        with self.old.open("rb") as reader:
+            self.remove()
+            self.assertEqual(self.content, reader.read())
+
+    def test_symbolic_link(self):
+        """The target of a symbolic link is left alone."""
+        self.old.rename(self.other)
+        self.old.symlink_to(self.other)
+        self.remove()
+        self.assertEqual(self.content, self.other.read_bytes())
+
+
+class ReadOnlyTests(SynchronousTestCase):
+    """Reading a store without write access."""
+
+    name = "lmdb"
+
+    def setUp(self):
+        self.directory = self.mktemp()
+        os.mkdir(self.directory)
+        with closing(open_backend(self.name, self.directory)) as backend:
+            backend.write({b"key": {b"a": b"1"}})
+
+    def files(self):
+        paths = Path(self.directory).rglob("*")
+        return {path: (path.stat().st_mtime_ns, path.is_file() and hash(path.read_bytes())) for path in paths}
+
+    def read(self):
+        with (
+            mock.patch("os.access", return_value=False),  # File modes do not restrict root.
+            engines.read_backend(self.directory, engines.engine_of(self.directory)) as backend,
+            closing(backend.read()) as view,
+        ):
+            return view.get(b"key", b"a")
+
+    def test_unchanged(self):
+        """No file is created or modified, even if the lock file is missing."""
+        for _ in range(2):
+            before = self.files()
+            self.assertEqual(b"1", self.read())
+            self.assertEqual(before, self.files())
+            Path(self.directory, "db.lock").unlink(missing_ok=True)
+
+    def test_in_use(self):
+        """The store of a running member is refused."""
+        with closing(open_backend(self.name, self.directory)):
+            self.assertIn("in use", str(self.assertRaises(BackendError, self.read)))
+
+    def test_copy(self):
+        """Only a backend without a read-only mode needs a temporary copy."""
+        with mock.patch.object(engines, "_copy", wraps=engines._copy) as copy:
+            self.read()
+        self.assertEqual(self.name != "lmdb", copy.called)
+
+
+class ReadOnlyBerkeleyDBTests(ReadOnlyTests):
+    """The same for a backend that writes whenever it opens a store."""
+
+    name = "berkeleydb"
+    skip = "needs berkeleydb" if berkeleydb.db is None else None

@@ -8,8 +8,11 @@ thread; few readers, renewed, never held across batches.
 from __future__ import annotations
 
 import errno
+import mmap
 import os
+import sys
 from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
 from itertools import islice
 from typing import Any, ClassVar, NamedTuple
 
@@ -111,7 +114,12 @@ class LMDBBackend:
 
     Args:
         directory: The file's directory, which must exist.
-        map_bytes: Address space to reserve; the store cannot grow beyond it.
+        map_bytes: Address space to reserve; the store cannot grow beyond it.  The default is `MAP_BYTES`,
+            or a share of the available address space if that is less.
+        read_only: Open an existing store without writing to any file.
+
+    Attributes:
+        capacity_bytes: The size of the map if a lack of address space has reduced it, otherwise ``None``.
 
     Raises:
         BackendError: Locked by another process, not LMDB's format, or not readable.
@@ -119,11 +127,18 @@ class LMDBBackend:
 
     durable = True
 
-    def __init__(self, directory: str, map_bytes: int = MAP_BYTES) -> None:
+    def __init__(self, directory: str, map_bytes: int | None = None, read_only: bool = False) -> None:
         path = os.path.join(directory, _FILE)
-        self._lock = locked(os.path.join(directory, LOCK_FILE), path)
+        self.capacity_bytes = None
+        if read_only:
+            map_bytes = MAP_BYTES_MIN  # LMDB raises this to the size of the store.
+        elif map_bytes is None:
+            map_bytes = _default_map_bytes(path)
+            self.capacity_bytes = map_bytes if map_bytes < MAP_BYTES else None
+        self._lock = locked(os.path.join(directory, LOCK_FILE), path, shared=read_only)
         try:
-            _allocate(f"{path}-lock")
+            if not read_only:
+                _allocate(f"{path}-lock")
         except BackendError:
             os.close(self._lock)
             raise
@@ -138,18 +153,28 @@ class LMDBBackend:
                 mode=0o600,
                 readahead=False,
                 meminit=False,
+                readonly=read_only,
+                lock=not read_only,  # Our own lock excludes writers.
             )
+        except lmdb.MemoryError as error:
+            os.close(self._lock)
+            raise BackendError(
+                f"cannot open {path}: not enough address space; raise the limit (ulimit -v, LimitAS=) "
+                "or reserve less with --backend=lmdb:map-bytes=N"
+            ) from error
         except lmdb.Error as error:
             os.close(self._lock)
             raise BackendError(f"cannot open {path}: {error}") from error
         try:
-            self._fill_up(path)
-            self.environment.sync(True)  # a killed process may have left its last commit un-synced
+            self._fill_up(path, read_only)
+            if not read_only:
+                self.environment.sync(True)  # a killed process may have left its last commit un-synced
             with self.environment.begin() as transaction, transaction.cursor() as cursor:
                 names = [name for name, _ in cursor]
             for name in names:
                 self._buckets[name] = _Bucket(self.environment.open_db(name, create=False), -1)
-            self._commit_again()
+            if not read_only:
+                self._commit_again()
             with self.environment.begin() as transaction:
                 self._bucket_pages = self._pages_of_buckets(transaction)
         except (lmdb.Error, OSError) as error:
@@ -175,7 +200,7 @@ class LMDBBackend:
                     cursor.put(cursor.key(), cursor.value())
                     return
 
-    def _fill_up(self, path: str) -> None:
+    def _fill_up(self, path: str, read_only: bool) -> None:
         """
         Extend a file that was cut short to the length that its header gives.
 
@@ -184,6 +209,8 @@ class LMDBBackend:
         """
         length = (self.environment.info()["last_pgno"] + 1) * self.environment.stat()["psize"]
         if os.path.getsize(path) < length:
+            if read_only:
+                raise OSError("the file is shorter than its header says")
             os.truncate(path, length)
 
     def databases_in(self, transaction: lmdb.Transaction) -> dict[bytes, lmdb._Database]:
@@ -257,6 +284,43 @@ class LMDBBackend:
         os.close(self._lock)
 
 
+def _default_map_bytes(path: str) -> int:
+    """Choose a map size that leaves address space for the heap and for other stores of this process."""
+    try:
+        existing = os.path.getsize(path)
+    except OSError:
+        existing = 0  # The store is new, or opening it reports the error.
+    wanted = min(_map_share_bytes(), _free_address_bytes() * 3 // 5)
+    return max(wanted, existing + existing // 4 + MAP_BYTES_MIN) // MAP_BYTES_MIN * MAP_BYTES_MIN
+
+
+@cache
+def _map_share_bytes() -> int:
+    """
+    Return a third of the address space: one each for a store, its defragmented copy, and the heap.
+
+    It is measured once, so that the copy gets as much as the store that it replaces.
+    """
+    return _free_address_bytes() // 3
+
+
+def _free_address_bytes() -> int:
+    """Estimate the size of the largest mapping that the system grants, up to three times `MAP_BYTES`."""
+
+    def is_refused(size: int) -> bool:
+        try:
+            mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE, prot=0).close()  # PROT_NONE commits no memory.
+        except OSError:
+            return True
+        return False
+
+    limit = min(3 * MAP_BYTES, sys.maxsize)
+    # The steps are coarse because a probe that takes everything makes allocations in other threads fail.
+    while limit > MAP_BYTES_MIN and is_refused(limit):
+        limit -= limit // 8
+    return limit
+
+
 def _pages(stat: lmdb._StatDict) -> int:
     return stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
 
@@ -311,3 +375,7 @@ class LMDBFactory:
 
     def open(self, directory: str, **options: Any) -> LMDBBackend:
         return LMDBBackend(directory, **options)
+
+    def open_read_only(self, directory: str) -> LMDBBackend:
+        """Open an existing store without writing to any file."""
+        return LMDBBackend(directory, read_only=True)

@@ -11,18 +11,22 @@ once the member has found that the other one fits its log.
 
 from __future__ import annotations
 
+import fcntl
 import os
 import re
 import shutil
 import signal
+import sys
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
+from tempfile import TemporaryDirectory
 from threading import current_thread, main_thread
 from typing import Any, NamedTuple
 
 from twisted.logger import Logger
 
+from twistedetcd.backends.locking import LOCK_FILE, locked
 from twistedetcd.config.plugins import chosen, found
 from twistedetcd.errors import BackendError, MemberError, StoreInDoubtError
 from twistedetcd.files.local import LocalFiles, naming
@@ -67,9 +71,7 @@ def open_backend(spec: str, directory: str, free_bytes_max: int = 0) -> IBackend
             f"the store in {directory} is of the backend {used.name}: start the member with "
             f"--backend={used.name}, or convert it by twistedetcdutl"
         )
-    path = os.path.join(directory, used.place if used is not None else "")
-    if used is not None and not os.path.isdir(path):
-        raise MemberError(f"{os.path.join(directory, MARK)} names the store in {path}, which is not there")
+    path = os.path.join(directory, "") if used is None else _store_path(directory, used)
     try:
         if used is None and getattr(factory, "durable", True):
             _check_new(directory)
@@ -87,6 +89,88 @@ def open_backend(spec: str, directory: str, free_bytes_max: int = 0) -> IBackend
     except OSError as error:
         raise BackendError(f"cannot open the {factory.name} backend in {directory}: {error}") from error
     return backend
+
+
+@contextmanager
+def read_backend(directory: str, used: Used) -> Iterator[IBackend]:
+    """
+    Open the store of a stopped member for reading.  This needs no write access to the directory.
+
+    A backend may have to write in order to open a store, for example to recover from a crash.  If the files
+    are not writable, it is then given a copy in the system's temporary directory.
+
+    Args:
+        directory: The member's ``member/snap``.
+        used: The result of `engine_of` for it.
+
+    Raises:
+        ConfigError: The backend is not installed.
+        MemberError: The store is missing.
+        BackendError: The store is in use, or cannot be opened.
+    """
+    factory, _ = chosen("--backend", used.name)
+    path = _store_path(directory, used)
+    with ExitStack() as stack:
+        try:
+            backend = _open_read_only(factory, path)
+            if backend is None:
+                if not _is_writable(path):
+                    path = stack.enter_context(_temporary_copy(path))
+                backend = _open(factory, path, {})
+        except OSError as error:
+            raise BackendError(f"cannot open the {used.name} backend in {directory}: {error}") from error
+        yield stack.enter_context(closing(backend))
+
+
+def _open_read_only(factory: Any, path: str) -> IBackend | None:
+    if not hasattr(factory, "open_read_only"):
+        return None
+    try:
+        return IBackend(factory.open_read_only(path))
+    except BackendError:
+        return None  # An ordinary open either recovers the store or reports the error again.
+
+
+def _is_writable(path: str) -> bool:
+    return all(
+        os.access(os.path.join(parent, name), os.W_OK)
+        for parent, _, names in os.walk(path)
+        for name in (os.curdir, *names)
+    )
+
+
+@contextmanager
+def _temporary_copy(path: str) -> Iterator[str]:
+    """Copy a store, without the raft snapshots and other stores next to it, and without its permissions."""
+    with ExitStack() as stack:
+        if os.path.exists(lock := os.path.join(path, LOCK_FILE)):
+            stack.callback(os.close, locked(lock, path, shared=True))
+        copy = stack.enter_context(TemporaryDirectory(prefix="twistedetcd-"))
+        try:
+            for name in os.listdir(path):
+                if not (_PLACE.fullmatch(name) or name.endswith((".snap", ".snap.db", "lost+found"))):
+                    _copy(os.path.join(path, name), os.path.join(copy, name))
+        except OSError as error:
+            raise BackendError(
+                f"cannot copy the read-only store in {path} to {copy} (set by TMPDIR): {error}"
+            ) from error
+        yield copy
+
+
+def _copy(source: str, target: str) -> None:
+    if os.path.isdir(source):
+        os.mkdir(target)
+        for name in os.listdir(source):
+            _copy(os.path.join(source, name), os.path.join(target, name))
+    else:
+        shutil.copyfile(source, target)
+
+
+def _store_path(directory: str, used: Used) -> str:
+    path = os.path.join(directory, used.place)
+    if not os.path.isdir(path):
+        raise MemberError(f"{os.path.join(directory, MARK)} names the store in {path}, which is not there")
+    return path
 
 
 def _check_new(directory: str) -> None:
@@ -171,14 +255,9 @@ def _applied(directory: str, used: Used) -> int:
     path = os.path.join(directory, used.place)
     if not os.path.isdir(path):
         return 0
-    backend = _open(found(IBackendFactory)[used.name], path, {})
-    try:
-        view = backend.read()
+    with read_backend(directory, used) as backend, closing(backend.read()) as view:
         index, _, _ = read_mark(view.get)
-        view.close()
         return index
-    finally:
-        backend.close()
 
 
 def remove_others(directory: str) -> None:
@@ -290,21 +369,41 @@ def _remove_all(paths: Iterable[str]) -> None:
 
 def _remove(path: str) -> None:
     """
-    Remove a file, or a directory with all that is in it, large files bit by bit.
+    Remove a file or a directory tree, without following symbolic links.
 
-    A system that frees a gigabyte at once lets nobody sync anything on that disk for some 300 ms.
+    Freeing a gigabyte at once blocks every fsync on that disk for about 300 ms.  A large file is therefore
+    truncated in steps, unless a hard link or an open descriptor still refers to it.
     """
-    if os.path.isdir(path):
+    if os.path.islink(path):
+        os.remove(path)
+    elif os.path.isdir(path):
         for name in os.listdir(path):
             _remove(os.path.join(path, name))
         os.rmdir(path)
-        return
-    size = os.path.getsize(path)
-    while size > FREED_BYTES:
-        size -= FREED_BYTES
-        os.truncate(path, size)
-        time.sleep(FREED_PAUSE_SECONDS)
-    os.remove(path)
+    elif (size := os.path.getsize(path)) <= FREED_BYTES or not os.access(path, os.W_OK):
+        os.remove(path)
+    else:
+        with open(path, "r+b", buffering=0) as file:
+            os.remove(path)  # First, so that the file cannot be opened or linked after the check.
+            if _is_last_reference(file.fileno()):
+                for length in range(size - FREED_BYTES, 0, -FREED_BYTES):
+                    file.truncate(length)
+                    time.sleep(FREED_PAUSE_SECONDS)
+
+
+def _is_last_reference(descriptor: int) -> bool:
+    """Return whether it is certain that a file has no name and is not open anywhere else."""
+    if sys.platform != "linux" or os.fstat(descriptor).st_nlink:
+        return False
+    try:
+        # A write lease is granted only on a file without other descriptors; see fcntl(2).  Breaking a lease
+        # sends SIGIO, which would terminate the process, whereas SIGURG is ignored.
+        fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)
+        fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+    except OSError:
+        return False
+    return True
 
 
 def _mark(directory: str, used: Used | None) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from functools import partial
 from typing import NamedTuple, cast
 
@@ -16,7 +17,7 @@ from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import IOverlay
 from twistedetcd.server.bootstrap import read_mark
 from twistedetcd.startup.disk import Disk
-from twistedetcd.startup.engines import engine_of, open_backend
+from twistedetcd.startup.engines import engine_of, open_backend, read_backend
 from twistedetcd.utl.logs import read_log
 from twistedetcd.utl.stores import snap_directory
 from twistedetcd.wal.opening import LogOptions
@@ -45,17 +46,10 @@ def look_at(data_dir: str) -> Survivor:
     used = engine_of(directory)
     if used is None:
         raise MemberError(f"{data_dir} is the directory of an etcd")
-    backend = open_backend(used.name, directory)
-    try:
-        view = backend.read()
-        try:
-            applied, term, _ = read_mark(view.get)
-            cluster = Cluster(cast(IOverlay, view))  # only read
-            cluster.restore()
-        finally:
-            view.close()
-    finally:
-        backend.close()
+    with read_backend(directory, used) as backend, closing(backend.read()) as view:
+        applied, term, _ = read_mark(view.get)
+        cluster = Cluster(cast(IOverlay, view))  # only read
+        cluster.restore()
     recovered = read_log(os.path.join(data_dir, "member", "wal"), 0)
     number = decode_metadata(recovered.metadata).node_id
     member = cluster.member(number)

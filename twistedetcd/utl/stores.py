@@ -13,7 +13,7 @@ from twistedetcd.errors import BackendError, MemberError
 from twistedetcd.interfaces import Batch, IBackend, IFile, IReadTransaction
 from twistedetcd.schema import IMAGE_BUCKETS
 from twistedetcd.snap.bbolt.reading import ImageFile
-from twistedetcd.startup.engines import engine_of, open_backend
+from twistedetcd.startup.engines import engine_of, read_backend
 
 DIGEST_BYTES = 32
 """A SHA-256 follows the pages of a snapshot's file; a file's own length is a multiple of 512."""
@@ -155,14 +155,11 @@ def store_at(path: str) -> Iterator[Found]:
         os.path.dirname(path) if os.path.basename(path) == "db" else os.path.join(path, "member", "snap")
     )
     if not os.path.isfile(path) and (used := engine_of(directory)) is not None:
-        backend = open_backend(used.name, directory)
-        try:
+        with read_backend(directory, used) as backend:
             view = backend.read()
             buckets = sorted({*IMAGE_BUCKETS, *view.buckets()})
             view.close()
             yield Found(backend, buckets, backend.size_bytes())
-        finally:
-            backend.close()
         return
     check_there(path)
     with image_at(path) as image:
