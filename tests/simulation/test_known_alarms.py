@@ -133,10 +133,24 @@ class FullTests(AlarmScene):
         self.assertEqual({()}, self.alarms())
         self.assertEqual(1, len(self.hashes()))
 
+    def test_no_alarm_without_a_write(self) -> None:
+        """A disarmed alarm returns with the next put, but not with a delete or a commit."""
+        self.fill()
+        for machine in self.cluster.machines:
+            self.assembly(machine).member.quota.bytes_max //= 2
+        self.disarm()
+        self.done(pb.DeleteRangeRequest(key=b"f", range_end=b"g"))
+        self.run_for(2.0)
+        self.assertEqual({()}, self.alarms())
+        self.assert_refused(NoSpaceError.message, pb.PutRequest(key=b"k"))
+        self.run_for(2.0)
+        self.assertNotEqual({()}, self.alarms())
+
     def test_one_is_larger(self) -> None:
         """A store that is larger than the others' raises the alarm; it does not refuse by itself."""
         large = self.followers[0]
         self.assembly(large).member.quota.bytes_max = 1
+        self.assembly(large).member.quota.measure()
         self.done(pb.PutRequest(key=b"k"))
         self.run_for(2.0)
         self.assertEqual({((NOSPACE, large.member_id),)}, self.alarms())

@@ -22,6 +22,7 @@ from twistedetcd.work import SLICE_BYTES
 
 OPERATIONS_MAX = 100_000
 BYTES_MAX = 64 * 1024 * 1024
+REMOVALS_MAX = 10_000  # far below OPERATIONS_MAX, so that a compaction does not get proposals refused
 PART_RECORDS_MAX = 40_000  # to let a dictionary grow beyond, or to copy or free it, takes milliseconds
 CACHE_BYTES_MAX = 32 * 1024 * 1024  # records read from the engine lately; when it is full it starts anew
 READ_BYTES_MAX = 4 * SLICE_BYTES  # what records that are read at once may have
@@ -71,6 +72,11 @@ class Pending:
     def full(self) -> bool:
         """Whether proposals must be refused until a batch went into the engine."""
         return self.operations >= OPERATIONS_MAX or self.bytes >= BYTES_MAX
+
+    @property
+    def has_removal_backlog(self) -> bool:
+        """Whether a compaction should pause until the backend has committed the sealed batch."""
+        return self._sealed is not None and len(self._removed) >= REMOVALS_MAX
 
     # Writing.
 
@@ -175,6 +181,10 @@ class Pending:
         for values in reversed(self._layers(bucket)):
             if key in values:
                 return values[key]
+        return self._view.get(bucket, key)
+
+    def get_committed(self, bucket: bytes, key: bytes) -> bytes | None:
+        """Return the value that the backend has for a key, ignoring pending writes."""
         return self._view.get(bucket, key)
 
     def range(self, bucket: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:

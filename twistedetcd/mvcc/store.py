@@ -111,6 +111,12 @@ class Store:
             return None
         return revisions.main_of(scheduled)
 
+    @property
+    def reclaimed_revision(self) -> int:
+        """The revision of the last compaction whose removals are all committed; -1 if there is none."""
+        finished = self._pending.get_committed(META, FINISHED_COMPACT)
+        return revisions.main_of(finished) if finished else -1
+
     # Reading.
 
     def range(
@@ -271,7 +277,7 @@ class Store:
         while True:
             # Views and hashes look up in the index what there was at their own compact revision.  One that
             # began after this compaction was accepted does not see the difference, and is not waited for.
-            while any(compacted < revision for compacted in self._reading):
+            while any(began < revision for began in self._reading) or self._pending.has_removal_backlog:
                 yield
             dropped = next(dropping, None)
             if dropped is None:

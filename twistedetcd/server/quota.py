@@ -25,7 +25,8 @@ class Quota:
     Attributes:
         stated: The same.
         entry_bytes_max: An entry up to this length fits, whatever is in it; all others are for `check`.
-        on_full: Called when something did not fit, or has filled the store.
+        on_full: Called when a write did not fit, or has filled the store.  As in etcd, size alone does not
+            trigger it, so an alarm that was disarmed does not return without a write.
         on_near: Called when `near` changes.
     """
 
@@ -60,13 +61,11 @@ class Quota:
         self.entry_bytes_max = min(self._request_bytes_max, self._room // COST_PER_BYTE_MAX)
         if self.near != was_near:
             _call(self.on_near)
-        if self._room <= 0:
-            _call(self.on_full)
 
     def spend(self, added: int) -> None:
         """Note that the store may have grown since it was measured."""
         self._room -= added
-        if self._room <= 0:
+        if added and self._room <= 0:
             _call(self.on_full)
 
     def check(self, kind: str, request: Any, length: int) -> None:
