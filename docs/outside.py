@@ -1,7 +1,7 @@
 """
-Links from the API reference to Python's and Twisted's, made from the names: nothing is downloaded.
+Link the API reference to Python's and Twisted's documentation without downloading their inventories.
 
-`make docs` names the class `System` to pydoctor.
+`make docs` uses `System` as pydoctor's system class.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ TWISTED = "https://docs.twisted.org/en/stable/api/"
 
 
 class Outside(SphinxInventory):
-    """Knows every name of the standard library and of Twisted, without an inventory of them."""
+    """An inventory that resolves standard library and Twisted names by importing them."""
 
     def getLink(self, name: str) -> str | None:
-        """Return where a name is described, if there is such a name."""
+        """Return the URL that documents a name, or ``None`` if the name is unknown."""
         package = name.partition(".")[0]
         if hasattr(builtins, name):
             kind = getattr(builtins, name)
@@ -42,7 +42,7 @@ class Outside(SphinxInventory):
 
 
 class System(model.System):
-    """pydoctor's, with these links."""
+    """A pydoctor system that resolves external links with `Outside`."""
 
     def __init__(self, options: model.Options | None = None) -> None:
         super().__init__(options)

@@ -1,4 +1,4 @@
-"""What docs/clusters.md shows is what happens."""
+"""The manual's shell procedures work as written."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import re
 import shutil
 import signal
 import subprocess
+import textwrap
 from pathlib import Path
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
@@ -16,15 +17,23 @@ from tests.interop.servers import ENVIRONMENT, ID, free_ports, script
 
 DOCS = Path(__file__).parents[2] / "docs"
 SECONDS_MAX = 120.0
-PORTS = ("12379", "12380", "22379", "22380", "32379", "32380", "42379", "42380")
+PORTS = (
+    *(f"{member}{base}" for base in (2379, 2380) for member in range(1, 4)),  # the Procfile's
+    *(f"{base}{member}" for base in (2379, 2380) for member in range(1, 8)),
+    "2379",
+    "2380",
+)
+OMITTED = "...\n"
+"""Output that a page leaves out: the command only has to succeed."""
 _END = "--- that was all ---"
 
 
 def transcript(path: Path) -> list[tuple[str, str]]:
-    """The commands of a page in their order, each with what it prints."""
+    """Return a page's commands in order, each on one line and paired with its output."""
     found: list[tuple[str, str]] = []
-    for block in re.findall(r"^```console\n(.*?)^```$", path.read_text(), re.DOTALL | re.MULTILINE):
-        for command in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
+    for block in re.findall(r"^ *```console\n(.*?)^ *```$", path.read_text(), re.DOTALL | re.MULTILINE):
+        joined = textwrap.dedent(block).replace("\\\n", "")
+        for command in re.split(r"^\$ ", joined, flags=re.MULTILINE)[1:]:
             line, _, printed = command.partition("\n")
             found.append((line, printed))
     return found
@@ -39,18 +48,59 @@ def general(text: str) -> list[str]:
     )
 
 
-class ClustersTests(SynchronousTestCase):
-    """The page on clusters, command by command, in one shell."""
+class ProcedureTests(SynchronousTestCase):
+    """Each test runs the commands of its pages in one shell."""
 
-    def test_transcripts(self) -> None:
-        """Each command prints what the page says that it does."""
+    def page(self, name: str) -> list[tuple[str, str]]:
+        """Return the steps of a page, which must have some."""
+        steps = transcript(DOCS / name)
+        self.assertTrue(steps, name)
+        return steps
+
+    def test_clustering(self) -> None:
+        """Bootstrapping, replacing a member, recovering from quorum loss and discovery work."""
+        self.check(self.page("clustering.md"))
+
+    def test_mutual_tls(self) -> None:
+        """The generated certificates secure a cluster, which rejects clients without one."""
+        self.check(self.page("tls.md"))
+
+    def test_aliases(self) -> None:
+        """The alias ``etcd`` points to twistedetcd."""
+        self.check(self.page("tools.md"))
+
+    def test_single_member(self) -> None:
+        """curl puts a key, and the NOSPACE procedure makes a full store writable again."""
+        start = (
+            "twistedetcd --quota-backend-bytes=4000000 --listen-peer-urls=http://127.0.0.1:2380"
+            " --initial-advertise-peer-urls=http://127.0.0.1:2380 --listen-client-urls=http://127.0.0.1:2379"
+            " --advertise-client-urls=http://127.0.0.1:2379 > member.log 2>&1 &"
+        )
+        self.check(
+            [
+                (start, ""),
+                ("export ETCDCTL_ENDPOINTS=127.0.0.1:2379", ""),
+                ("until etcdctl endpoint health; do sleep 0.2; done", OMITTED),
+                *self.page("json-api.md"),
+                ("while printf %0500000d 0 | etcdctl put /obsolete/key; do :; done", OMITTED),
+                ("until etcdctl alarm list | grep NOSPACE; do sleep 0.2; done", OMITTED),
+                *self.page("maintenance.md"),
+            ]
+        )
+
+    def check(self, steps: list[tuple[str, str]]) -> None:
+        """Assert that each command prints its expected output, or succeeds if that is omitted."""
         for tool in ("etcdctl", "openssl", "curl", "bash"):
             if shutil.which(tool) is None:
                 raise SkipTest(f"needs {tool}")
         self.home = Path(self.mktemp()).absolute()
         self.home.mkdir(parents=True)
-        steps = transcript(DOCS / "clusters.md")
-        self.assertGreater(len(steps), 30)
+        steps = [
+            (f"{{ {command}; }} &> omitted || {{ echo failed; cat omitted; }}", "")
+            if expected == OMITTED
+            else (command, expected)
+            for command, expected in steps
+        ]
         printed = self.run_all([command for command, _ in steps])
         for (command, expected), actual in zip(steps, printed, strict=False):
             self.assertEqual(general(expected), general(actual), f"{command}\n{''.join(printed)[-3000:]}")
@@ -63,7 +113,7 @@ class ClustersTests(SynchronousTestCase):
         for command in commands:
             lines += [command, f"echo '{_END}'"]
         program = "\n".join(lines)
-        program = re.sub(r"\$\{1\}(23(?:79|80))", r"$(port_of ${1}\1)", program)
+        program = re.sub(r"23(?:79|80)\$1", r"$(port_of \g<0>)", program)
         table = "".join(f"{page}) echo {port};; " for page, port in ports.items())
         program = f"port_of() {{ case $1 in {table}esac; }}\n" + _replaced(program, ports)
         self.copy_procfile(ports)
@@ -102,4 +152,5 @@ class ClustersTests(SynchronousTestCase):
 
 
 def _replaced(text: str, ports: dict[str, str]) -> str:
-    return re.sub(r"\b\d{4,5}\b", lambda match: ports.get(match[0], match[0]), text)
+    """Map port numbers, except prefixes such as ``2379$1`` that the shell completes."""
+    return re.sub(r"\b\d{4,5}\b(?!\$)", lambda match: ports.get(match[0], match[0]), text)

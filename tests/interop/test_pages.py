@@ -15,12 +15,12 @@ from pathlib import Path
 from twisted.application.service import IServiceCollection
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from tests.interop.servers import ENVIRONMENT, etcdctls, our_server, reference_tool, script
+from tests.interop.servers import ENVIRONMENT, etcdctls, our_server, script
 from tests.interop.test_docs import DOCS, transcript
 
 ROOT = DOCS.parent
 README = ROOT / "README.md"
-PAGES = sorted([README, ROOT / "CONTRIBUTING.md", *DOCS.glob("*.md"), *DOCS.glob("*.rst")])
+PAGES = sorted([README, ROOT / "CONTRIBUTING.md", *DOCS.glob("*.md")])
 MODULE = re.compile(r"python -m (twistedetcd\.[\w.]+)([^`\n]*)")
 SECONDS_MAX = 30.0
 
@@ -32,9 +32,8 @@ def written(pattern: str) -> list[str]:
 
 def printed(command: Sequence[str], home: Path = ROOT) -> str:
     """What a command prints that has to succeed."""
-    environment = {**ENVIRONMENT, "ETCDCTL_API": "3"}
     done = subprocess.run(
-        command, cwd=home, env=environment, capture_output=True, text=True, timeout=SECONDS_MAX, check=False
+        command, cwd=home, env=ENVIRONMENT, capture_output=True, text=True, timeout=SECONDS_MAX, check=False
     )
     if done.returncode:
         raise AssertionError(f"{command} ended with {done.returncode}: {done.stdout}{done.stderr}")
@@ -74,7 +73,8 @@ class CommandTests(SynchronousTestCase):
 
     def test_table(self) -> None:
         """The README's table has each page under docs/ once, and no other."""
-        named = re.findall(r"^\| `docs/([^`]+)`", README.read_text(), re.MULTILINE)
+        _, table = README.read_text().split("## Documentation\n")
+        named = re.findall(r"\]\(docs/([^)]+)\)", table)
         self.assertEqual(sorted(page.name for page in PAGES if page.parent == DOCS), sorted(named))
 
     def test_embedding(self) -> None:
@@ -92,7 +92,6 @@ class MemberTests(SynchronousTestCase):
         """The README's first calls print what it says; a backup is made, looked at and restored."""
         programs = {
             "etcdctl": etcdctls().get("3.5"),
-            "etcdutl": reference_tool("etcdutl"),
             "twistedetcdutl": script("twistedetcdutl"),
         }
         if programs["etcdctl"] is None:
@@ -110,8 +109,7 @@ class MemberTests(SynchronousTestCase):
         for command, expected in greeting:
             name, _, rest = command.partition(" ")
             self.assertEqual(expected, typed(f"{name} --endpoints={server.endpoint} {rest}"))
-        page = (DOCS / "operating.rst").read_text().replace("\\\n", " ")
-        backup = re.findall(r"^   \$ ((?:twisted)?etcd(?:ctl|utl) .*snapshot .*)$", page, re.MULTILINE)
+        backup = [command for command, _ in transcript(DOCS / "backup.md") if " snapshot " in command]
         self.assertEqual(3, len(backup))
         for command in backup:
             typed(command)

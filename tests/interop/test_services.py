@@ -1,4 +1,4 @@
-"""What docs/services.rst and its examples say to service managers, tried as these would."""
+"""What docs/deployment.md and its examples say to service managers, tried as these would."""
 
 from __future__ import annotations
 
@@ -152,9 +152,7 @@ class KubernetesTests(SynchronousTestCase):
 
     def test_probes(self) -> None:
         """Each succeeds on a member that serves."""
-        [block] = re.findall(
-            r"^\.\. code-block:: yaml\n\n((?: .*\n)+)", (DOCS / "services.rst").read_text(), re.M
-        )
+        [block] = re.findall(r"```yaml\n(.*?)```", (DOCS / "deployment.md").read_text(), re.DOTALL)
         probes = yaml.safe_load(block)
         self.assertEqual({"startupProbe", "livenessProbe", "readinessProbe"}, set(probes))
         server = our_server(self.mktemp())

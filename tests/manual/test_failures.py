@@ -1,4 +1,4 @@
-"""What docs/failures.md says is told to clients, is."""
+"""Clients get the errors that docs/guarantees.md lists for each failure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ def table() -> dict[tuple[str, str], tuple[str, str]]:
     """Class and code by what happens, and to which calls."""
     found = {}
     happens = ""
-    for line in (DOCS / "failures.md").read_text().splitlines():
+    _, section = (DOCS / "guarantees.md").read_text().split("## Errors during failures\n")
+    for line in section.partition("\n## ")[0].splitlines():
         if line.startswith("| "):
             first, calls, kind, code = re.findall(r"(?<=\| )[^|]*(?= \|)|(?<=\| )(?=\|)", line)
             happens = first or happens
@@ -52,13 +53,13 @@ class FailureTests(SynchronousTestCase):
         client = self.begin(1)
         waiting = client.put(b"a", b"2")
         self.cluster.crash("m1")
-        self.check("a member dies", "those that it was to answer", waiting)
-        self.check("all members are gone", "any", client.put(b"a", b"3"))
+        self.check("Member crashes", "In flight", waiting)
+        self.check("All members down", "All", client.put(b"a", b"3"))
         waiting = client.put(b"a", b"4")
         self.cluster.start("m1")
-        self.check("a member restarts", "any", waiting)
+        self.check("Member restarts", "All", waiting)
         self.cluster.pause("m1")
-        self.check("a machine is frozen", "those that it was to answer", client.put(b"a", b"5"))
+        self.check("Machine frozen", "In flight", client.put(b"a", b"5"))
         self.cluster.heal()
 
     def test_leader(self) -> None:
@@ -72,9 +73,9 @@ class FailureTests(SynchronousTestCase):
         self.cluster.crash(self.cluster.leader)
         self.cluster.advance(10.0)
         failed = [self.failureResultOf(one).value for one in waiting if not self.written(one)]
-        kind, code = table()["the leader dies", "writes on their way to it"]
+        kind, code = table()["Leader crashes", "Forwarded writes"]
         self.assertIn((kind, code), [(type(error).__name__, error.code.name) for error in failed])
-        self.check("the leader dies", "others", clients[0].put(b"a", b"3"))
+        self.check("Leader crashes", "Others", clients[0].put(b"a", b"3"))
 
     def written(self, put: Any) -> bool:
         """Whether a put went well."""
@@ -87,13 +88,11 @@ class FailureTests(SynchronousTestCase):
         for name in self.cluster.names:
             if name != leader:
                 self.cluster.crash(name)
-        self.check("a majority is gone", "writes, at first", client.put(b"a", b"2"))
+        self.check("Quorum lost", "Writes, at first", client.put(b"a", b"2"))
         self.cluster.advance(10.0)
-        self.check("a majority is gone", "writes, later", client.put(b"a", b"3"))
-        self.check("a majority is gone", "reads", client.get(b"a"))
-        self.check(
-            "a majority is gone", "reads with `serializable=True`", client.get(b"a", serializable=True)
-        )
+        self.check("Quorum lost", "Writes, later", client.put(b"a", b"3"))
+        self.check("Quorum lost", "Reads", client.get(b"a"))
+        self.check("Quorum lost", "Serializable reads", client.get(b"a", serializable=True))
 
     def test_store(self) -> None:
         """Compacted, full, and different."""
@@ -101,22 +100,22 @@ class FailureTests(SynchronousTestCase):
         last = self.cluster.result(client.put(b"a", b"2"))
         self.cluster.result(client.compact(last))
         earlier = client.get(b"a", revision=last - 1)
-        self.check("revisions are compacted", "reads and watches of earlier ones", earlier)
+        self.check("Revision compacted", "Reads, watches", earlier)
         watch = client.watch(b"a", revision=last - 1)
-        self.check("revisions are compacted", "reads and watches of earlier ones", watch.next())
+        self.check("Revision compacted", "Reads, watches", watch.next())
         naming = client.put(b"a", b"3", lease=7)
-        self.check("a lease has ended", "those that name it", naming)
+        self.check("Lease expired", "Those using it", naming)
         for number in range(9):
             self.cluster.result(client.put(b"%d" % number, bytes(10_000)))
-        self.check("the store is full", "puts, new leases", client.put(b"a", bytes(10_000)))
-        self.check("the store is full", "puts, new leases", client.lease(9))
+        self.check("Quota exceeded", "Puts, lease grants", client.put(b"a", bytes(10_000)))
+        self.check("Quota exceeded", "Puts, lease grants", client.lease(9))
         alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, alarm=CORRUPT)
         self.cluster.result(client.channel.call("/etcdserverpb.Maintenance/Alarm", alarm))
-        self.check("stores differ", "changes", client.delete(b"a"))
+        self.check("Stores diverged", "Writes", client.delete(b"a"))
 
     def test_program(self) -> None:
         """The page's own."""
-        [program] = programs("failures.md")
+        [program] = programs("guarantees.md")
         printed: list[str] = []
-        exec(compile(program, "failures.md", "exec"), {"print": printed.append})
+        exec(compile(program, "guarantees.md", "exec"), {"print": printed.append})
         self.assertEqual(re.findall(r"print\(.*\)  # (.*)", program), printed)

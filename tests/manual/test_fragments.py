@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-import textwrap
 import unittest
 from typing import Any
 
@@ -11,17 +9,11 @@ from twisted.internet.defer import inlineCallbacks
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase, TestCase
 
-from tests.manual import DOCS, programs
+from tests.manual import programs
 from tests.test_service import config_of
 from twistedetcd.backends.lmdb import LMDBFactory
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.service import EtcdService
-
-
-def fragment(page: str) -> str:
-    """The one program of a page in reStructuredText."""
-    [found] = re.findall(r"^\.\. code-block:: python\n\n((?:   .*\n|\n)+)", (DOCS / page).read_text(), re.M)
-    return textwrap.dedent(found)
 
 
 class PortTests(SynchronousTestCase):
@@ -36,26 +28,26 @@ class PortTests(SynchronousTestCase):
 
 
 class KitTests(SynchronousTestCase):
-    """docs/parts.rst."""
+    """The conformance suite example in docs/plugins.md."""
 
     def test_kit(self) -> None:
         """An engine passes its kit."""
         names: dict[str, Any] = {"__name__": __name__, "MyFactory": LMDBFactory}
-        exec(compile(fragment("parts.rst"), "parts.rst", "exec"), names)
+        exec(compile(programs("plugins.md")[0], "plugins.md", "exec"), names)
         result = unittest.TestResult()
-        unittest.defaultTestLoader.loadTestsFromTestCase(names["MyEngineTests"]).run(result)
+        unittest.defaultTestLoader.loadTestsFromTestCase(names["MyBackendTests"]).run(result)
         self.assertGreater(result.testsRun, 10)
         self.assertEqual(([], []), (result.errors, result.failures))
 
 
 class LinkTests(TestCase):
-    """docs/users.rst."""
+    """The interceptor example in docs/plugins.md."""
 
     @inlineCallbacks
     def test_link(self) -> Any:
         """The link refuses puts at its member, and nothing else."""
         names: dict[str, Any] = {"EtcdService": EtcdService, "config": config_of(self.mktemp())}
-        exec(compile(fragment("users.rst"), "users.rst", "exec"), names)
+        exec(compile(programs("plugins.md")[1], "plugins.md", "exec"), names)
         etcd = names["etcd"]
         etcd.startService()
         self.addCleanup(etcd.stopService)

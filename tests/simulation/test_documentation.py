@@ -9,6 +9,10 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from twistedetcd.pb.kv_pb2 import Event, KeyValue
+from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse, ResponseHeader
+from twistedetcd.testing.checks import Change, Operation
+
 PAGE = Path(__file__).parents[2] / "docs" / "testing.md"
 
 
@@ -27,5 +31,15 @@ class DocumentationTests(SynchronousTestCase):
         self.assertIn("Put", out.getvalue())
 
     def test_checks(self) -> None:
-        """Nothing was seen, so nothing is wrong."""
-        exec(compile(self.checks, str(PAGE), "exec"), {"operations": [], "watches": [], "changes": []})
+        """The checker example accepts a committed put, and fails if an acknowledged put was lost."""
+        program = compile(self.checks, str(PAGE), "exec")
+        response = PutResponse(header=ResponseHeader(revision=2))
+        put = Operation("me", 0.0, 1.0, PutRequest(key=b"a", value=b"1"), response)
+        record = KeyValue(key=b"a", value=b"1", create_revision=2, mod_revision=2, version=1)
+        names = {"operations": [put], "watches": [], "changes": [Change(2, [Event(kv=record)])]}
+        exec(program, names)
+        self.assertEqual([], names["violations"])
+
+        names["changes"] = []
+        self.assertRaises(AssertionError, exec, program, names)
+        self.assertNotEqual([], names["violations"])
