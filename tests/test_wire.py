@@ -165,7 +165,7 @@ class SnapshotTests(SynchronousTestCase):
         """The bytes are protobuf's, and come back as what they were."""
         message = raft_pb2.Snapshot()
         message.metadata.index, message.metadata.term = index, term
-        message.metadata.conf_state.MergeFromString(wire.encode_conf_state(state))
+        message.metadata.conf_state.CopyFrom(raft_pb2.ConfState(**state._asdict()))
         if data:
             message.data = data
         snapshot = Snapshot(index, term, state, data)
@@ -298,17 +298,13 @@ class OtherValueTests(SynchronousTestCase):
         self.assertEqual(message.SerializeToString(), data)
         self.assertEqual(value, wire.decode_hard_state(data))
 
-    @given(conf_states)
-    @several
-    def test_conf_state(self, value: ConfState) -> None:
-        """The ids one by one, and auto_leave always."""
-        data = wire.encode_conf_state(value)
-        self.assertEqual(raft_pb2.ConfState(**value._asdict()).SerializeToString(), data)
-        self.assertEqual(value, wire.decode_conf_state(data))
-
-    def test_packed_ids(self) -> None:
-        """A parser takes repeated numbers packed, too."""
-        self.assertEqual(ConfState(voters=(1, 300)), wire.decode_conf_state(bytes.fromhex("0a0301ac02")))
+    def test_known_bytes(self) -> None:
+        """As in etcd, member ids are not packed and zero scalars are written; packed ids are accepted."""
+        state = ConfState(voters=(1, 300))
+        record = wire.SnapshotRecord(0, 0, state)
+        self.assertEqual("080010001a07080108ac022800", wire.encode_snapshot_record(record).hex())
+        self.assertEqual("120d0a07080108ac02280010001800", wire.encode_snapshot(Snapshot(0, 0, state)).hex())
+        self.assertEqual(record, wire.decode_snapshot_record(bytes.fromhex("1a050a0301ac02")))
 
     @given(st.builds(wire.SnapshotRecord, numbers, numbers, conf_states))
     @several

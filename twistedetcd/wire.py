@@ -1,21 +1,22 @@
 """
-wire: encodes raft's values as raftpb messages, and decodes them.
+Conversion between raft's values and their raftpb encoding.
 
-It is written by hand, because every log entry passes here.  The bytes are proto2's as upstream writes them:
-fields in the order of their numbers, scalars also when they are zero, bytes only when there are any.
-
-Yours to change: add a message; its field numbers are upstream's and never change.
-With care: `encode_entries`, the hot path; time it before and after.
-Never: I/O, a clock, a random number, or a guess about malformed input.
+The bytes are those that etcd writes: fields in the order of their numbers, scalars even when zero, bytes only
+when not empty. Entries, hard states and messages are on the hot path, so their usual shapes are handled by
+hand; everything else goes through the generated classes.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Sequence
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
+from google.protobuf import message as protobuf
+from google.protobuf.unknown_fields import UnknownFieldSet
+
+from twistedetcd.pb import etcdserver_pb2, raft_pb2, record_pb2, snap_pb2
 from twistedetcd.raft.types import (
     ConfState,
     Entry,
@@ -26,12 +27,12 @@ from twistedetcd.raft.types import (
 )
 from twistedetcd.varint import LOW, LOW_PARTS, SMALL, SMALL_VARINTS, UINT64_BITS, varint
 
-# Wire types 1 and 5.  None of these messages has such a field: read only to be skipped.
-_FIXED_SIZES = {1: 8, 5: 4}
-# Entries, snapshot, context; field 14 is read only to be passed over.
-_MESSAGE_PAYLOADS = frozenset({7, 9, 12, 14})
-_ENTRY_TAG = 7 << 3 | 2
-_MESSAGE_NUMBERS = {number << 3: number for number in range(1, 14) if number not in _MESSAGE_PAYLOADS}
+M = TypeVar("M", bound=protobuf.Message)
+
+_VARINT, _DELIMITED = 0, 2
+_ENTRY_TAG = 7 << 3 | _DELIMITED
+_CONTEXT_TAG = 12 << 3 | _DELIMITED
+_MESSAGE_NUMBERS = {number << 3: number for number in (1, 2, 3, 4, 5, 6, 8, 10, 11, 13)}
 """The fields' numbers by their tags, one byte each."""
 _TYPES = tuple(MessageType)
 _HEAD = re.compile(
@@ -93,8 +94,11 @@ def decode_entry(data: bytes) -> Entry:
                 size, position = _read_varint(data, position + 1, "entry")
                 if position + size == len(data):
                     return Entry(term, index, data[position:], data[1])
-    (kind, term, index), payload = _decode(data, "entry", numbers=3, payload=True)
-    return Entry(term, index, payload or b"", kind)
+    return _entry(_parse(raft_pb2.Entry, data, "entry"))
+
+
+def _entry(entry: raft_pb2.Entry) -> Entry:
+    return Entry(entry.Term, entry.Index, entry.Data, entry.Type)
 
 
 class EntryRun:
@@ -194,43 +198,22 @@ def decode_hard_state(data: bytes) -> HardState:
     Raises:
         ValueError: The bytes are not a hard state.
     """
-    (term, vote, commit), _ = _decode(data, "hard state", numbers=3)
-    return HardState(term, vote, commit)
+    state = _parse(raft_pb2.HardState, data, "hard state")
+    return HardState(state.term, state.vote, state.commit)
 
 
-def encode_conf_state(state: ConfState) -> bytes:
-    """Encode a configuration."""
-    *groups, auto_leave = state
-    tags = (b"\x08", b"\x10", b"\x18", b"\x20")
-    parts = [tag + varint(member) for tag, members in zip(tags, groups, strict=True) for member in members]
-    return b"".join((*parts, b"\x28\x01" if auto_leave else b"\x28\x00"))
-
-
-def decode_conf_state(data: bytes) -> ConfState:
-    """
-    Decode a configuration; its ids may be packed or not.
-
-    Raises:
-        ValueError: The bytes are not a configuration.
-    """
-    groups: tuple[list[int], ...] = ([], [], [], [])
-    auto_leave = False
-    for number, value in _fields(data, "conf state"):
-        if number == 5:
-            if not isinstance(value, int):
-                raise ValueError("conf state: field 5 is not a number")
-            auto_leave = bool(value)
-        elif number <= 4:
-            groups[number - 1].extend([value] if isinstance(value, int) else _packed(value))
-    voters, learners, outgoing, following = map(tuple, groups)
-    return ConfState(voters, learners, outgoing, following, auto_leave)
+def _conf_state(state: raft_pb2.ConfState) -> ConfState:
+    voters, learners = tuple(state.voters), tuple(state.learners)
+    return ConfState(
+        voters, learners, tuple(state.voters_outgoing), tuple(state.learners_next), state.auto_leave
+    )
 
 
 def encode_snapshot(snapshot: Snapshot) -> bytes:
     """Encode a snapshot with its data."""
     index, term, conf_state, data = snapshot
-    about = _field(b"\x0a", encode_conf_state(conf_state)) + b"\x10" + varint(index) + b"\x18" + varint(term)
-    return (_field(b"\x0a", data) if data else b"") + _field(b"\x12", about)
+    metadata = raft_pb2.SnapshotMetadata(conf_state=conf_state._asdict(), index=index, term=term)
+    return raft_pb2.Snapshot(data=data or None, metadata=metadata).SerializeToString()
 
 
 def decode_snapshot(data: bytes) -> Snapshot:
@@ -240,10 +223,12 @@ def decode_snapshot(data: bytes) -> Snapshot:
     Raises:
         ValueError: The bytes are not a snapshot.
     """
-    parts = _by_number(data, "snapshot", {1: bytes, 2: bytes})
-    about = _by_number(parts.get(2, b""), "snapshot", {1: bytes, 2: int, 3: int})
-    conf_state = decode_conf_state(about.get(1, b""))
-    return Snapshot(about.get(2, 0), about.get(3, 0), conf_state, parts.get(1, b""))
+    return _snapshot(_parse(raft_pb2.Snapshot, data, "snapshot"))
+
+
+def _snapshot(snapshot: raft_pb2.Snapshot) -> Snapshot:
+    metadata = snapshot.metadata
+    return Snapshot(metadata.index, metadata.term, _conf_state(metadata.conf_state), snapshot.data)
 
 
 _PLAIN = (None, False, 0, b"", 0)
@@ -262,7 +247,7 @@ def _message_head(kind: int, to: int, sender: int, term: int, log_term: int) -> 
 @lru_cache(256)
 def _read_head(head: bytes) -> tuple[int, ...]:
     """Decode the beginning of a message, as `_HEAD` matches it."""
-    return tuple(_decode(head, "message", numbers=5)[0])
+    return _parse_message(head)[:5]
 
 
 def encode_entry_fields(entries: Sequence[Entry]) -> list[bytes]:
@@ -314,7 +299,7 @@ def decode_message(data: bytes) -> Message:
         ValueError: The bytes are not a message, or of a type that this version does not know.
     """
     values: list[int] = [0] * 14
-    payloads: dict[int, bytes] = {}
+    context = b""
     entries: list[Entry] = []
     # Most messages have only numbers, mostly small ones, and entries: these are decoded here.
     position, end = 0, len(data)
@@ -335,21 +320,14 @@ def decode_message(data: bytes) -> Message:
                 position = end
         elif data[position] == _ENTRY_TAG:
             position = _decode_entries(data, position, entries)
+        elif data[position] == _CONTEXT_TAG and data[position + 1] < 0x80:
+            start = position + 2
+            position = start + data[position + 1]
+            context = data[start:position]
         else:
             break
-    rest = data[position:] if position else data
-    for number, field in _fields(rest, "message") if rest else ():
-        if number in _MESSAGE_PAYLOADS:
-            if not isinstance(field, bytes):
-                raise ValueError(f"message: field {number} is not bytes")
-            if number == 7:
-                entries.append(decode_entry(field))
-            else:
-                payloads[number] = field
-        elif number < len(values):
-            if not isinstance(field, int):
-                raise ValueError(f"message: field {number} is not a number")
-            values[number] = field
+    if position != end:
+        return _parse_message(data)
     _, kind, to, sender, term, log_term, index, _, commit, _, reject, reject_hint, _, vote = values
     # In the order of the fields: names would take twice as long.
     return Message(
@@ -361,11 +339,30 @@ def decode_message(data: bytes) -> Message:
         index,
         tuple(entries),
         commit,
-        decode_snapshot(payloads[9]) if 9 in payloads else None,
+        None,
         bool(reject),
         reject_hint,
-        payloads.get(12, b""),
+        context,
         vote,
+    )
+
+
+def _parse_message(data: bytes) -> Message:
+    message = _parse(raft_pb2.Message, data, "message")
+    return Message(
+        MessageType(message.type),
+        message.to,
+        getattr(message, "from"),
+        message.term,
+        message.logTerm,
+        message.index,
+        tuple(map(_entry, message.entries)),
+        message.commit,
+        _snapshot(message.snapshot) if message.HasField("snapshot") else None,
+        message.reject,
+        message.rejectHint,
+        message.context,
+        message.vote,
     )
 
 
@@ -378,7 +375,7 @@ class SnapshotEnvelope(NamedTuple):
 
 def encode_snapshot_envelope(envelope: SnapshotEnvelope) -> bytes:
     """Encode the content of a snapshot file."""
-    return b"\x08" + varint(envelope.crc) + _field(b"\x12", envelope.data)
+    return snap_pb2.snapshot(crc=envelope.crc, data=envelope.data).SerializeToString()
 
 
 def decode_snapshot_envelope(data: bytes) -> SnapshotEnvelope:
@@ -388,8 +385,8 @@ def decode_snapshot_envelope(data: bytes) -> SnapshotEnvelope:
     Raises:
         ValueError: The bytes are not such a file's.
     """
-    (crc,), payload = _decode(data, "snapshot file", numbers=1, payload=True)
-    return SnapshotEnvelope(crc, payload or b"")
+    envelope = _parse(snap_pb2.snapshot, data, "snapshot file")
+    return SnapshotEnvelope(envelope.crc, envelope.data)
 
 
 class SnapshotRecord(NamedTuple):
@@ -407,12 +404,11 @@ def encode_snapshot_record(record: SnapshotRecord) -> bytes:
     Raises:
         ValueError: The index is above 0 and there is no configuration.
     """
-    encoded = b"\x08" + varint(record.index) + b"\x10" + varint(record.term)
-    if record.conf_state is not None:
-        return encoded + _field(b"\x1a", encode_conf_state(record.conf_state))
-    if record.index:
-        raise ValueError(f"the record of snapshot {record.index} has no configuration")
-    return encoded
+    index, term, state = record
+    if index and state is None:
+        raise ValueError(f"the record of snapshot {index} has no configuration")
+    conf_state = None if state is None else state._asdict()
+    return record_pb2.Snapshot(index=index, term=term, conf_state=conf_state).SerializeToString()
 
 
 def decode_snapshot_record(data: bytes) -> SnapshotRecord:
@@ -422,8 +418,9 @@ def decode_snapshot_record(data: bytes) -> SnapshotRecord:
     Raises:
         ValueError: The bytes are not such a record.
     """
-    (index, term), payload = _decode(data, "snapshot record", numbers=2, payload=True)
-    return SnapshotRecord(index, term, None if payload is None else decode_conf_state(payload))
+    record = _parse(record_pb2.Snapshot, data, "snapshot record")
+    state = _conf_state(record.conf_state) if record.HasField("conf_state") else None
+    return SnapshotRecord(record.index, record.term, state)
 
 
 class Metadata(NamedTuple):
@@ -435,7 +432,7 @@ class Metadata(NamedTuple):
 
 def encode_metadata(metadata: Metadata) -> bytes:
     """Encode the log's metadata."""
-    return b"\x08" + varint(metadata.node_id) + b"\x10" + varint(metadata.cluster_id)
+    return etcdserver_pb2.Metadata(NodeID=metadata.node_id, ClusterID=metadata.cluster_id).SerializeToString()
 
 
 def decode_metadata(data: bytes) -> Metadata:
@@ -445,37 +442,12 @@ def decode_metadata(data: bytes) -> Metadata:
     Raises:
         ValueError: The bytes are not metadata.
     """
-    (node_id, cluster_id), _ = _decode(data, "metadata", numbers=2)
-    return Metadata(node_id, cluster_id)
+    metadata = _parse(etcdserver_pb2.Metadata, data, "metadata")
+    return Metadata(metadata.NodeID, metadata.ClusterID)
 
 
 def _field(tag: bytes, data: bytes) -> bytes:
     return tag + varint(len(data)) + data
-
-
-def _fields(data: bytes, what: str) -> Iterator[tuple[int, int | bytes]]:
-    """Every field, the unknown ones too, but none of fixed width: no message here has one."""
-    position, end = 0, len(data)
-    while position < end:
-        tag, position = _read_varint(data, position, what)
-        number, wire_type = tag >> 3, tag & 7
-        if not 0 < number < 1 << 29:
-            raise ValueError(f"{what}: field number {number} before byte {position}")
-        if wire_type == 0:
-            value, position = _read_varint(data, position, what)
-            yield number, value
-            continue
-        if wire_type == 2:
-            size, position = _read_varint(data, position, what)
-        elif wire_type in _FIXED_SIZES:
-            size = _FIXED_SIZES[wire_type]
-        else:
-            raise ValueError(f"{what}: wire type {wire_type} before byte {position}")
-        if size > end - position:
-            raise ValueError(f"{what}: field {number} has {size} bytes, {end - position} are left")
-        if wire_type == 2:
-            yield number, data[position : position + size]
-        position += size
 
 
 def _read_varint(data: bytes, position: int, what: str) -> tuple[int, int]:
@@ -499,35 +471,23 @@ def _read_varint(data: bytes, position: int, what: str) -> tuple[int, int]:
     return number, position
 
 
-def _decode(data: bytes, what: str, numbers: int, payload: bool = False) -> tuple[list[int], bytes | None]:
-    """The fields 1 to ``numbers``, and the bytes of the field after them; all others are skipped."""
-    values = [0] * numbers
-    content = None
-    for number, value in _fields(data, what):
-        if number <= numbers:
-            if not isinstance(value, int):
-                raise ValueError(f"{what}: field {number} is not a number")
-            values[number - 1] = value
-        elif payload and number == numbers + 1:
-            if not isinstance(value, bytes):
-                raise ValueError(f"{what}: field {number} is not bytes")
-            content = value
-    return values, content
+def _parse(message_class: type[M], data: bytes, what: str) -> M:
+    try:
+        message = message_class.FromString(data)
+    except protobuf.DecodeError as error:
+        raise ValueError(f"{what}: {error}") from error
+    _check_known_fields(message, what)
+    return message
 
 
-def _by_number(data: bytes, what: str, kinds: Mapping[int, type]) -> dict[int, Any]:
-    """The fields of these numbers and kinds, the last one of each; all others are skipped."""
-    found: dict[int, Any] = {}
-    for number, value in _fields(data, what):
-        if number in kinds:
-            if not isinstance(value, kinds[number]):
-                raise ValueError(f"{what}: field {number} is of another type")
-            found[number] = value
-    return found
-
-
-def _packed(data: bytes) -> Iterator[int]:
-    position = 0
-    while position < len(data):
-        number, position = _read_varint(data, position, "conf state")
-        yield number
+def _check_known_fields(message: protobuf.Message, what: str) -> None:
+    """Reject undefined enum values and mistyped fields, for which protobuf would return the default."""
+    skipped: Any = UnknownFieldSet(message)
+    for field in skipped:
+        number = field.field_number
+        if field.wire_type in (_VARINT, _DELIMITED) and number in message.DESCRIPTOR.fields_by_number:
+            raise ValueError(f"{what}: field {number} has the wrong wire type or an undefined value")
+    for known, value in message.ListFields():
+        if known.message_type is not None:
+            for child in [value] if isinstance(value, protobuf.Message) else value:
+                _check_known_fields(child, what)
