@@ -36,9 +36,9 @@ def _holds(change: Change, write: Operation) -> bool:
     """Return whether a change has the write's acknowledged puts, in order, and its number of deletes."""
     puts, deleted = effects(write)
     had = [(event.kv.key, event.kv.value) for event in change.events if event.type == Event.PUT]
-    return len(change.events) == len(puts) + deleted and all(
+    return (len(had), len(change.events)) == (len(puts), len(puts) + deleted) and all(
         key == put_key and value in (None, put_value)
-        for (key, value), (put_key, put_value) in zip(puts, had, strict=False)
+        for (key, value), (put_key, put_value) in zip(puts, had, strict=True)
     )
 
 
