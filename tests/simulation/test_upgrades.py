@@ -7,6 +7,9 @@ from typing import Any
 from tests.simulation.members import MembersScene
 from twistedetcd.apply import request as kinds
 from twistedetcd.pb.rpc_pb2 import (
+    NOSPACE,
+    AlarmRequest,
+    AlarmResponse,
     DowngradeRequest,
     DowngradeResponse,
     HashRequest,
@@ -99,14 +102,22 @@ class MixedTests(UpgradeScene):
         self.assertEqual({(False, "")}, self.downgrades())
 
     def test_one_is_down(self) -> None:
-        """A downgrade does not begin while a member may be of any release; it can be cancelled then."""
+        """A member that is down blocks neither a downgrade nor, after the rest restart, an alarm."""
         away = self.followers[0]
+        self.run_for(1.0)
         self.down(away)
+        others = [machine for machine in self.cluster.machines if machine is not away]
+        for machine in others:
+            machine.crash(0.0)
+        self.until(lambda: all(machine.serves for machine in others))
+        for action in (AlarmRequest.ACTIVATE, AlarmRequest.DEACTIVATE):
+            self.assertIsInstance(
+                self.ask(AlarmRequest(action=action, alarm=NOSPACE), self.leader), AlarmResponse
+            )
         self.assembly(self.leader).member.clustering.capabilities._known.clear()
-        self.assert_refused(f"member {away.name} does not answer", ENABLE)
-        self.up(away)
+        alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, alarm=NOSPACE)
+        self.assert_refused(f"member {away.name} has never reported", alarm)
         self.assertIsInstance(self.ask(ENABLE, self.leader), DowngradeResponse)
-        self.down(away)
         self.assertIsInstance(self.ask(CANCEL, self.leader), DowngradeResponse)
         self.up(away)
         self.assertEqual({(False, "")}, self.downgrades())

@@ -20,7 +20,7 @@ from twistedetcd.api.access import Access
 from twistedetcd.api.calls import answer, method
 from twistedetcd.api.passwords import Passwords, check_length
 from twistedetcd.apply import request as kinds
-from twistedetcd.auth.store import FIRST_REVISION, ROOT, Caller
+from twistedetcd.auth.store import ROOT, Caller
 from twistedetcd.errors import (
     AuthFailedError,
     AuthNotEnabledError,
@@ -132,10 +132,7 @@ class AuthAPI:
             answer(call, Deferred.fromCoroutine(self._change_if_known(kind, call, raw, request)))
 
     async def _change_if_known(self, kind: str, call: Call, raw: bytes, request: Any) -> bytes:
-        # If there were changes before, all members could carry them out.
-        await self._member.clustering.capabilities.check(
-            kind, silence_is_consent=self._auth.revision > FIRST_REVISION
-        )
+        await self._member.clustering.capabilities.check(kind)
         reply = Reply()
         self._access.propose(kind, raw, request, call, reply)
         return await reply.done

@@ -52,7 +52,7 @@ class DowngradeAPI:
         if request.action == DowngradeRequest.CANCEL:
             if not cluster.downgrade:
                 return None  # as with etcd, to cancel nothing is no error
-            await capabilities.check(kinds.DOWNGRADE_INFO_SET, silence_is_consent=True)
+            await capabilities.check(kinds.DOWNGRADE_INFO_SET)
             return DowngradeInfoSetRequest(enabled=False)
         target = parse_target(request.version)
         check_downgrade(target, cluster.version, bool(cluster.downgrade))

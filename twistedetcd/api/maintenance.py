@@ -127,10 +127,7 @@ class Maintenance:
 
     def _change_alarm(self, raw: bytes, request: Any) -> Deferred[bytes]:
         """Raise or disarm one, once all members know what an alarm forbids."""
-        # If one is active, all members knew it when it was raised.
-        known = self._member.clustering.capabilities.check(
-            kinds.ALARM_CHANGE, silence_is_consent=bool(self._member.alarms.active())
-        )
+        known = self._member.alarming.check_capable(request.action)
 
         def propose(_: None) -> Deferred[bytes]:
             reply = Reply()

@@ -46,6 +46,8 @@ class Cluster(Roster):
         """The version that the cluster is being downgraded to, such as ``3.5.0``; usually empty."""
         self.appliers = ""
         """The applier plugins that all members run, in ``--applier`` syntax; usually empty."""
+        self.on_published: list[Callable[[], None]] = []
+        """Called after a member has published its name and client URLs."""
         self.on_appliers: list[Callable[[], None]] = []
         """Callbacks invoked when the cluster's applier plugins change."""
 
@@ -78,6 +80,8 @@ class Cluster(Roster):
         member = self._members.get(number)
         if member is not None:
             self._write(member._replace(name=name, client_urls=client_urls))
+            for notify in self.on_published:
+                notify()
 
     def set_version(self, version: str) -> None:
         """Store the cluster version and update the storage version to match."""

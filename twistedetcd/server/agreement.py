@@ -18,6 +18,7 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.raft_internal_pb2 import AppliersSetRequest
+from twistedetcd.server.capabilities import has_started
 from twistedetcd.server.peers import Peers
 from twistedetcd.server.wait import Waiter
 
@@ -95,7 +96,7 @@ class Agreement:
         differing = [
             member.name or f"{member.id:x}"
             for member, (_, links) in zip(others, results, strict=True)
-            if links != self._wanted
+            if links != self._wanted and (links is not None or has_started(member))
         ]
         if differing:
             self._tell(", ".join(differing))

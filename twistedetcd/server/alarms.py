@@ -6,6 +6,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, TypeAlias
 
+from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -82,13 +83,19 @@ class Alarming:
         if self._disarms and self._quota.has_room and self._alarms.is_active(NOSPACE, self._id):
             self._ask(AlarmRequest.DEACTIVATE, NOSPACE, self._id)
 
+    def check_capable(self, action: int) -> Deferred[None]:
+        """Check that the members' releases allow an alarm to be raised or disarmed; see `Capabilities`."""
+        # The first release ignores alarms and keeps writing, which matters only when the first one is raised.
+        first = action == AlarmRequest.ACTIVATE and not self._alarms.active()
+        return self._capabilities.check(kinds.ALARM_CHANGE, silently_misapplied=first)
+
     def _ask(self, action: int, kind: int, member: int) -> None:
         asked = (action, kind, member)
         if self._asking.get(asked, -inf) > self._now():
             return
         self._asking[asked] = inf
         request = AlarmRequest(action=action, alarm=kind, memberID=member)  # type: ignore[arg-type]
-        checked = self._capabilities.check(kinds.ALARM_CHANGE)
+        checked = self.check_capable(action)
         checked.addCallback(lambda _: self._propose(kinds.ALARM, request, _Asked(self._asking, asked)))
         checked.addErrback(self._not_asked, asked)
 

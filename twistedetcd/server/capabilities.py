@@ -1,22 +1,26 @@
 """
-What all members of a cluster can carry out, whatever releases they are of.
+Tracking of the entry kinds that each member's release can apply, for rolling upgrades.
 
-A cluster is upgraded member by member, and a member stops when it has to apply an entry of a kind that it
-does not know.  So an entry of a kind that came after the first release is proposed only once every member
-has said that it can carry it out.  All releases name the same version of etcd, so versions do not tell;
-members ask each other instead.  A member of the first release refuses the question, which is an answer, too.
+All releases report the same etcd version, so members ask each other for their capabilities. The first release
+rejects that peer RPC, which identifies it too. The rules for an entry kind that is newer than that release:
 
-To add a kind: name it in `twistedetcd.apply.request.CARRIED_OUT`, and wait for `Capabilities.check` before
-each proposal of it.  A new meaning of an old kind, which older members would carry out in the old way, needs
-a name of its own there.
+1. It is not proposed while a member is known to be too old for it.
+2. Otherwise a quorum is enough, as in etcd: an old member that returns stops at the entry with an error.
+3. The exception is an entry that an old member would misapply silently. That is also blocked by a member that
+   has run but never replied. A member that never started blocks nothing.
+
+To add a kind, list it in `twistedetcd.apply.request.CARRIED_OUT` and await `Capabilities.check` before each
+proposal. A new meaning for an existing kind needs its own capability name.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Callable
+from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredList, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.apply import request as kinds
@@ -26,100 +30,136 @@ from twistedetcd.server.peers import Peers
 
 ANSWER_SECONDS = 1.0
 LEARN_SECONDS = 2.0
-"""How often members are asked that have never answered."""
+"""Interval at which members of an unknown or older release are asked again."""
 CAPABILITIES = "capabilities"
-"""Asks a member for the kinds of entries that it can carry out; answered as words."""
+"""The peer RPC that returns a member's capabilities, separated by spaces."""
 
-_SILENT = "does not answer, and all members must be able to carry this out: start it, or remove it"
-_EARLIER = "runs an earlier release, which cannot carry this out: upgrade all members first"
+_OURS = frozenset({*kinds.CARRIED_OUT, kinds.ALARM_CHANGE})
+_SILENT = (
+    "has never reported its release, and an earlier one would misapply this request: start it or remove it"
+)
+_EARLIER = "runs an earlier release, which cannot apply this request: upgrade all members first"
+
+
+class SavedReplies(NamedTuple):
+    """Member-local storage for the replies: one line per member, its id in hex and then its capabilities."""
+
+    content: bytes = b""
+    """What was saved before this start."""
+    save: Callable[[bytes], Deferred[None]] = lambda content: succeed(None)
+    """Replaces the saved content."""
 
 
 class Capabilities:
     """
-    Asks the members what they can carry out.
-
-    It remembers what they say: a member that is away later may have to carry out what is proposed meanwhile,
-    and must not hinder it.
+    The last reported capabilities of the other members.
 
     Args:
-        clock: For asking again.
+        clock: Schedules retries.
         cluster: The members.
         ourselves: This member's id.
-        peers: Asks the other members.
+        peers: Sends the peer RPCs.
+        saved: Keeps the replies across restarts.
     """
 
-    def __init__(self, clock: IReactorTime, cluster: Cluster, ourselves: int, peers: Peers) -> None:
+    _log = Logger()
+
+    def __init__(
+        self, clock: IReactorTime, cluster: Cluster, ourselves: int, peers: Peers, saved: SavedReplies
+    ) -> None:
         self._clock = clock
         self._cluster = cluster
         self._id = ourselves
         self._peers = peers
-        self._known: dict[int, Container[str]] = {}
+        self._save = saved.save
+        self._known: dict[int, frozenset[str]] = {}
         self._timer: IDelayedCall | None = None
-        known = " ".join(sorted({*kinds.CARRIED_OUT, kinds.ALARM_CHANGE})).encode()
-        peers.answers[CAPABILITIES] = lambda body: succeed(known)
+        try:
+            lines = map(str.split, saved.content.decode().splitlines())
+            self._known = {int(number, 16): frozenset(names) for number, *names in lines}
+        except ValueError as error:
+            self._log.warn("ignoring the damaged capabilities file: {error}", error=str(error))
+        ours = " ".join(sorted(_OURS)).encode()
+        peers.answers[CAPABILITIES] = lambda body: succeed(ours)
 
     def learn(self) -> None:
-        """Ask those that have never answered, until each has; called when there may be new ones."""
+        """Ask members of an unknown or older release, now and at intervals, until there are none."""
         self.stop()
-        known = {self._id, *self._known}
-        if unknown := [member for member in self._cluster.members if member.id not in known]:
-            self._timer = self._clock.callLater(LEARN_SECONDS, self._learn_more)
-            for member in unknown:
+        if outdated := [member for member in self._cluster.members if not self._is_current(member)]:
+            self._timer = self._clock.callLater(LEARN_SECONDS, self.learn)
+            for member in outdated:
                 self._ask(member)
 
-    def _learn_more(self) -> None:
-        self._timer = None
-        self.learn()
-
     def stop(self) -> None:
-        """Ask no more by itself."""
-        if self._timer is not None:
+        """Stop asking at intervals."""
+        if self._timer is not None and self._timer.active():
             self._timer.cancel()
-            self._timer = None
+        self._timer = None
 
-    def check(self, kind: str, silence_is_consent: bool = False) -> Deferred[None]:
+    def check(self, kind: str, silently_misapplied: bool = False) -> Deferred[None]:
         """
-        Make sure that every member, learners included, can carry out entries of a kind.
+        Check that an entry may be proposed. Learners count like voters.
 
         Args:
-            kind: A name in `twistedetcd.apply.request.CARRIED_OUT`.
-            silence_is_consent: Whether members that cannot be reached, and have never said, are taken to be
-                able: for what follows from an entry of that kind, which all members could carry out.
+            kind: The capability that the entry needs.
+            silently_misapplied: Whether a member without it would diverge instead of stopping.
 
         Raises:
-            NotCapableError: A member cannot, or does not answer; the text names it.
+            NotCapableError: A member blocks the entry; the message names it.
         """
-        return Deferred.fromCoroutine(self._check(kind, silence_is_consent))
+        return Deferred.fromCoroutine(self._check(kind, silently_misapplied))
 
-    async def _check(self, kind: str, silence_is_consent: bool) -> None:
+    async def _check(self, kind: str, silently_misapplied: bool) -> None:
         asked = {self._id}
         # Members may be added while others are being asked.
         while members := [member for member in self._cluster.members if member.id not in asked]:
             asked.update(member.id for member in members)
-            answers = await DeferredList([self._ask(member) for member in members])
-            for member, (_, known) in zip(members, answers, strict=True):
-                if known is None and not silence_is_consent:
-                    raise NotCapableError(f"{_called(member)} {_SILENT}")
+            await DeferredList([self._ask(member) for member in members if self._worth_waiting_for(member)])
+            for member in members:
+                known = self._known.get(member.id)
+                if known is None and silently_misapplied and has_started(member):
+                    raise NotCapableError(f"{_described(member)} {_SILENT}")
                 if known is not None and kind not in known:
-                    raise NotCapableError(f"{_called(member)} {_EARLIER}")
+                    raise NotCapableError(f"{_described(member)} {_EARLIER}")
 
-    def _ask(self, member: Member) -> Deferred[Container[str] | None]:
-        """The kinds that a member can carry out, or could when it answered last; ``None`` if it never did."""
-        answer = self._peers.ask(member.id, CAPABILITIES, b"", ANSWER_SECONDS)
-        return answer.addCallbacks(lambda words: words.decode().split(), _refused).addCallback(
-            self._remember, member.id
-        )
+    def _is_current(self, member: Member) -> bool:
+        return member.id == self._id or _OURS.issubset(self._known.get(member.id, ()))
 
-    def _remember(self, said: Container[str] | None, member: int) -> Container[str] | None:
-        if said is not None:
-            self._known[member] = said
-        return self._known.get(member)
+    def _worth_waiting_for(self, member: Member) -> bool:
+        # A connected member is always asked again, because it may have been rolled back.
+        connected = self._peers.active_since(member.id) is not None
+        return connected or (has_started(member) and not self._is_current(member))
+
+    def _ask(self, member: Member) -> Deferred[None]:
+        reply = self._peers.ask(member.id, CAPABILITIES, b"", ANSWER_SECONDS)
+        names = reply.addCallbacks(lambda words: frozenset(words.decode().split()), _rejected)
+        return names.addCallback(self._record, member.id)
+
+    def _record(self, names: frozenset[str] | None, member: int) -> None:
+        if names is None or names == self._known.get(member):
+            return
+        self._known[member] = names
+        lines = [
+            " ".join([f"{number:x}", *sorted(known)]) + "\n"
+            for number, known in self._known.items()
+            if not self._cluster.is_removed(number)
+        ]
+        self._save("".join(lines).encode()).addErrback(self._not_saved)
+
+    def _not_saved(self, failure: Failure) -> None:
+        failure.trap(OSError)
+        self._log.warn("failed to save the capabilities file: {error}", error=failure.getErrorMessage())
 
 
-def _refused(failure: Failure) -> Container[str] | None:
+def has_started(member: Member) -> bool:
+    """Return whether a member has ever run; it publishes its client URLs when it first joins."""
+    return bool(member.client_urls)
+
+
+def _rejected(failure: Failure) -> frozenset[str] | None:
     failure.trap(EtcdError)
-    return () if failure.value.code is Code.UNIMPLEMENTED else None  # type: ignore[union-attr]
+    return frozenset() if failure.value.code is Code.UNIMPLEMENTED else None  # type: ignore[union-attr]
 
 
-def _called(member: Member) -> str:
+def _described(member: Member) -> str:
     return f"twistedetcd: member {member.name or format(member.id, 'x')}"

@@ -21,7 +21,7 @@ from twistedetcd.errors import (
 from twistedetcd.interfaces import IPeerTransport
 from twistedetcd.raft.types import NOBODY, ConfChange, ConfState, Entry
 from twistedetcd.server.agreement import Agreement
-from twistedetcd.server.capabilities import Capabilities
+from twistedetcd.server.capabilities import Capabilities, SavedReplies
 from twistedetcd.server.exchange import Exchange
 from twistedetcd.server.headstart import HeadStart
 from twistedetcd.server.membership import Membership
@@ -51,6 +51,8 @@ class Options(NamedTuple):
     """The links before the store that all members have to have; see `twistedetcd.server.agreement`."""
     downgrade_check_seconds: float = 5.0
     """``--downgrade-check-time``: see `twistedetcd.server.versions`."""
+    saved_capabilities: SavedReplies = SavedReplies()
+    """Keeps the other members' capabilities across restarts."""
 
 
 class MemberOfCluster(Protocol):
@@ -65,8 +67,8 @@ class MemberOfCluster(Protocol):
     def removed(self) -> None:
         """Stop the member, since it was removed from the cluster."""
 
-    def vet(self, entry: Entry) -> bool:
-        """Whether an entry that another member proposes may be in the log."""
+    def vet(self, entry: Entry) -> Entry | None:
+        """Return a forwarded proposal as it may enter the log, or ``None`` to drop it."""
 
 
 class Clustering:
@@ -146,7 +148,8 @@ class Clustering:
             request_timeout_seconds,
             self.members_changed,
         )
-        self.capabilities = Capabilities(clock, cluster, identity.id, self.peers)
+        self.capabilities = Capabilities(clock, cluster, identity.id, self.peers, options.saved_capabilities)
+        cluster.on_published.append(self.capabilities.learn)
         self._transfer = Transfer(clock, cluster, identity.id, self.peers.staying_since, wake)
         self._versions = Versions(
             clock,

@@ -12,6 +12,7 @@ Never: a clock, thread, file or random number of its own; they come with the `Ho
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import cast
@@ -41,6 +42,7 @@ from twistedetcd.cluster.members import Cluster
 from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.config.retention import parse_retention
 from twistedetcd.errors import MemberError, NotPrimaryError, StoppedError
+from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.interfaces import (
     IWAL,
     IBackend,
@@ -61,6 +63,7 @@ from twistedetcd.protocols.yielding import GiveWay, keep_on
 from twistedetcd.raft.types import Message, Snapshot
 from twistedetcd.server.autocompaction import AutoCompaction, Retention
 from twistedetcd.server.bootstrap import read_mark
+from twistedetcd.server.capabilities import SavedReplies
 from twistedetcd.server.clocks import Clocks
 from twistedetcd.server.clustering import Options
 from twistedetcd.server.committer import Committer
@@ -203,6 +206,7 @@ class Assembly:
                 config.initial_election_tick_advance,
                 self._appliers.wanted,
                 config.downgrade_check_time_seconds,
+                self._saved_capabilities(),
             ),
             failed=host.failed,
         )
@@ -304,6 +308,14 @@ class Assembly:
             identity=identity,
             passwords=Passwords(host.run_in_hasher, config.bcrypt_cost, host.draw),
             links=links,
+        )
+
+    def _saved_capabilities(self) -> SavedReplies:
+        host, path = self._host, os.path.join(self._config.data_dir, "member", "capabilities")
+        # The writer is a single thread, which keeps successive saves in order.
+        return SavedReplies(
+            read_file(host.files, path),
+            lambda content: host.run_in_writer(lambda: replace_file(host.files, path, content)),
         )
 
     def _quota(self) -> Quota:
