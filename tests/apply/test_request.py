@@ -73,34 +73,7 @@ class EncoderTests(SynchronousTestCase):
 
 
 class PutTests(SynchronousTestCase):
-    """A put is read as protobuf reads it, whatever it has, and however it was encoded."""
-
-    FIELDS = tuple(field.name for field in PutRequest.DESCRIPTOR.fields)
-    sizes = st.sampled_from([0, 1, 2, 3, 127, 128, 129, 255, 256, 16383, 16384])
-
-    def fields(self, put: Any) -> list[Any]:
-        return [getattr(put, name) for name in self.FIELDS]
-
-    @SETTINGS
-    @given(key=sizes, value=sizes, more=st.sampled_from([{}, {"lease": 7}, {"prev_kv": True}]))
-    def test_sizes(self, key: int, value: int, more: dict[str, Any]) -> None:
-        """Keys and values of all lengths, alone and with something else."""
-        put = PutRequest(key=b"\x12" * key, value=b"\x01" * value, **more)
-        self.assertEqual(self.fields(put), self.fields(read_put(put.SerializeToString())))
-
-    @SETTINGS
-    @given(
-        data=st.binary(max_size=40),
-        start=st.sampled_from([b"", b"\n\x01k", b"\n\x01k\x12", b"\n\x02\x12\x80"]),
-    )
-    def test_any_bytes(self, data: bytes, start: bytes) -> None:
-        """What is no put for one is none for the other."""
-        try:
-            expected = self.fields(PutRequest.FromString(start + data))
-        except DecodeError:
-            self.assertRaises(DecodeError, read_put, start + data)
-        else:
-            self.assertEqual(expected, self.fields(read_put(start + data)))
+    """The fast path for puts; ``tests.test_decoders`` compares it with protobuf."""
 
     def test_plain(self) -> None:
         """Most are read without protobuf, which makes the same of them."""

@@ -412,7 +412,8 @@ class Load:
         refused: What clients were told instead, and how often.
     """
 
-    def __init__(self, members: Members) -> None:
+    def __init__(self, members: Members, connect: Callable[[str], grpc.Channel] = open_channel) -> None:
+        self._connect = connect
         self.acknowledged: dict[bytes, int] = {}
         self.by: dict[str, int] = {}
         self.refused: dict[tuple[str, str], int] = {}
@@ -469,7 +470,7 @@ class Load:
 
     def _write(self, name: str, prefix: bytes, endpoint: str, over: Event) -> None:
         count = 0
-        with open_channel(endpoint) as channel:
+        with self._connect(endpoint) as channel:
             while not over.is_set():
                 key = b"%b-%d" % (prefix, count)
                 count += 1

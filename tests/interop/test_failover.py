@@ -12,7 +12,7 @@ from tests.interop.clusters import QUICK
 from tests.interop.nursery import ROOT
 from tests.interop.proxy import Proxy
 from tests.interop.servers import ENVIRONMENT, if_long
-from tests.interop.test_upgrade import RUN, UpgradeCase, first_release
+from tests.interop.test_upgrade import RUN, UpgradeCase, unpack_release
 
 TROUBLE_SECONDS = 4.0
 END_SECONDS_MAX = 120.0
@@ -32,7 +32,7 @@ class FailoverTests(UpgradeCase):
             }
         )
         self.addCleanup(self.proxy.close)
-        old = first_release(Path(self.mktemp()).absolute())
+        old = unpack_release(Path(self.mktemp()).absolute())
         members = self.found(
             flags=QUICK, program=[sys.executable, "-c", RUN], tls=False, proxied=self.proxy.before
         )

@@ -19,12 +19,14 @@ from twisted.trial.unittest import SkipTest
 
 from tests.interop.clusters import QUICK, ClusterCase, Load
 from tests.interop.nursery import ROOT
-from tests.interop.servers import if_long, wait_until
+from tests.interop.servers import call, free_ports, if_long, wait_until
 from twistedetcd.errors import NoSpaceError
 from twistedetcd.pb.rpc_pb2 import (
     NOSPACE,
     AlarmRequest,
+    AuthDisableRequest,
     AuthEnableRequest,
+    AuthenticateRequest,
     AuthUserAddRequest,
     AuthUserGrantRoleRequest,
     DowngradeRequest,
@@ -32,10 +34,11 @@ from twistedetcd.pb.rpc_pb2 import (
     MemberPromoteRequest,
     MemberUpdateRequest,
     PutRequest,
+    RangeRequest,
     StatusRequest,
 )
 
-FIRST_RELEASE = "afc3bad"
+FIRST_RELEASE, SECOND_RELEASE = "afc3bad", "aa6e551"
 NO_SPACE = NoSpaceError.message
 AUTH = "/etcdserverpb.Auth/"
 ALARM = "/etcdserverpb.Maintenance/Alarm"
@@ -60,15 +63,15 @@ main()
 BEHIND = "etcdserver: can only promote a learner member which is in sync with leader"
 
 
-def first_release(directory: Path) -> Path:
+def unpack_release(directory: Path, commit: str = FIRST_RELEASE) -> Path:
     """
-    Unpack the first release.
+    Unpack a release.
 
     Raises:
         SkipTest: This copy of the project does not have its history.
     """
     archive = subprocess.run(
-        ["git", "archive", FIRST_RELEASE, "twistedetcd", "twisted"], cwd=ROOT, capture_output=True
+        ["git", "archive", commit, "twistedetcd", "twisted"], cwd=ROOT, capture_output=True
     )
     if archive.returncode:
         raise SkipTest(f"needs a clone with its history: {archive.stderr.decode().strip()}")
@@ -83,7 +86,7 @@ class UpgradeCase(ClusterCase):
     def begin_upgrade(self) -> Load:
         """Start the cluster, and clients that write through each member."""
         self.numbers = count(4)
-        self.old = first_release(Path(self.mktemp()).absolute())
+        self.old = unpack_release(Path(self.mktemp()).absolute())
         members = self.found(flags=QUICK, program=[sys.executable, "-c", RUN], tls=False)
         for name in members.servers:
             self.install(name, self.old)
@@ -264,3 +267,70 @@ class UpgradeTests(UpgradeCase):
         self.assertEqual(int(release != self.old), status, log)  # the first release ended with 0
         members.drop(name)
         load.wait_for_more(5, *members.servers)
+
+
+class SecondReleaseTests(UpgradeCase):
+    """A cluster of the second release, with users and with mutual TLS for peers and clients."""
+
+    def setUp(self):
+        old = unpack_release(Path(self.mktemp()).absolute(), SECOND_RELEASE)
+        members = self.found(flags=(*QUICK, "--bcrypt-cost=4"), program=[sys.executable, "-c", RUN])
+        self.secure = {}
+        for name, server in members.servers.items():
+            self.install(name, old)
+            self.secure[server.endpoint] = secure = f"127.0.0.1:{free_ports(1)[0]}"
+            flags = [flag.replace("--peer-", "--") for flag in members.tls_flags(f"{name}-client")]
+            flags.append(f"--listen-client-urls=http://{server.endpoint},https://{secure}")
+            (server.directory / MORE_FLAGS).write_text(" ".join(flags))
+        cert_file, key_file = members.authority.issue("root", ["127.0.0.1"])
+        files = members.authority.ca_file, key_file, cert_file
+        self.credentials = grpc.ssl_channel_credentials(*(Path(file).read_bytes() for file in files))
+        members.start()
+        self.leader = members.leader()
+        members["m1"].call(f"{AUTH}UserAdd", AuthUserAddRequest(name="root", password="x"))
+        members["m1"].call(f"{AUTH}UserGrantRole", AuthUserGrantRoleRequest(user="root", role="root"))
+        members["m1"].call(f"{AUTH}AuthEnable", AuthEnableRequest())
+
+    def connect(self, endpoint):
+        """Connect as root, by certificate."""
+        options = [("grpc.enable_http_proxy", 0), ("grpc.max_reconnect_backoff_ms", 200)]
+        return grpc.secure_channel(self.secure[endpoint], self.credentials, options)
+
+    def disable_authentication(self):
+        with self.connect(self.members["m1"].endpoint) as channel:
+            call(channel, f"{AUTH}AuthDisable", AuthDisableRequest())
+
+    def test_rolling_upgrade(self):
+        """Under load no acknowledged write is lost, and each member accepts the others' tokens throughout."""
+        members = self.members
+        load = Load(members, self.connect)
+        self.addCleanup(load.stop)
+        for name in members.servers:
+            load.wait_for_more(10, *members.servers)
+            self.restart(name, ROOT)
+            load.wait_for_more(10, *members.servers)
+            for issuer in members.servers.values():
+                token = issuer.call(
+                    f"{AUTH}Authenticate", AuthenticateRequest(name="root", password="x")
+                ).token
+                for server in members.servers.values():
+                    get = server.channel.unary_unary("/etcdserverpb.KV/Range")
+                    get(RangeRequest(key=b"k").SerializeToString(), metadata=[("token", token)], timeout=10)
+        load.stop()
+        self.disable_authentication()
+        self.settle(load)
+
+    @if_long
+    def test_truncated_put(self):
+        """Followers that a truncated put has stopped start with this release, and agree with the proposer."""
+        members = self.members
+        with self.connect(members[self.leader].endpoint) as channel:
+            put = PutRequest(key=b"k", value=bytes(20_000)).SerializeToString()
+            channel.unary_unary(PUT)(put[:-1], timeout=10)
+        followers = [name for name in members.servers if name != self.leader]
+        for name in followers:
+            self.assertEqual(1, self.end_of(members[name])[0])
+            self.install(name, ROOT)
+        members.start(*followers)
+        self.disable_authentication()
+        members.check(self, {b"k": 2})

@@ -157,7 +157,7 @@ class PeersCase(SynchronousTestCase):
             lambda: self.woken.append(None),
             lambda: self.lead,
             lambda: self.removed.append(None),
-            lambda entry: entry.data != b"bad",
+            lambda entry: None if entry.data == b"bad" else entry,
             TIMEOUT_SECONDS,
         )
         self.peers.start(self.driver, self.exchange)

@@ -19,7 +19,7 @@ from twistedetcd.raft.types import (
     Entry,
     EntryType,
 )
-from twistedetcd.server.proposal_check import can_be_carried_out
+from twistedetcd.server.proposal_check import checked_proposal
 
 MEMBER = Member(5, ("http://five:2380",))
 
@@ -35,16 +35,16 @@ class VettingTests(SynchronousTestCase):
     def test_requests(self) -> None:
         """A request that this version carries out may be there; nothing else may."""
         put = Encoder(1).encode(kinds.PUT, PutRequest(key=b"k").SerializeToString())
-        self.assertTrue(can_be_carried_out(Entry(0, 0, put), Roster()))
+        self.assertTrue(checked_proposal(Entry(0, 0, put), Roster()))
         unknown = InternalRaftRequest(auth_status=AuthStatusRequest()).SerializeToString()
         for data in (b"", b"\xff\xff\xff\xff", b"\x08\x01", put[:-1], unknown):
-            self.assertFalse(can_be_carried_out(Entry(0, 0, data), Roster()), data)
+            self.assertFalse(checked_proposal(Entry(0, 0, data), Roster()), data)
 
     def test_changes(self) -> None:
         """A change of membership that the members could read, whether or not they will refuse it."""
         add = ConfChange(1, ConfChangeType.ADD_NODE, 5, MEMBER.to_context())
-        self.assertTrue(can_be_carried_out(change(add), Roster()))
-        self.assertTrue(can_be_carried_out(change(ConfChange(1, ConfChangeType.REMOVE_NODE, 9)), Roster()))
+        self.assertTrue(checked_proposal(change(add), Roster()))
+        self.assertTrue(checked_proposal(change(ConfChange(1, ConfChangeType.REMOVE_NODE, 9)), Roster()))
         for bad in (
             add._replace(context=b"not JSON"),
             add._replace(context=b"[" * 100_000),
@@ -52,5 +52,5 @@ class VettingTests(SynchronousTestCase):
             add._replace(type=17),
             ConfChangeV2(changes=(ConfChangeSingle(ConfChangeType.REMOVE_NODE, 5),)),
         ):
-            self.assertFalse(can_be_carried_out(change(bad), Roster()), bad)
-        self.assertFalse(can_be_carried_out(Entry(0, 0, b"\xff", EntryType.CONF_CHANGE), Roster()))
+            self.assertFalse(checked_proposal(change(bad), Roster()), bad)
+        self.assertFalse(checked_proposal(Entry(0, 0, b"\xff", EntryType.CONF_CHANGE), Roster()))

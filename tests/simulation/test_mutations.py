@@ -14,8 +14,9 @@ from typing import Any, NamedTuple
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.test_machine import Scene
+from twistedetcd.api import kv
 from twistedetcd.api.watch import WatchStream
-from twistedetcd.apply import responses, store, txn
+from twistedetcd.apply import irregular, request, responses, store, txn
 from twistedetcd.auth.store import AuthStore
 from twistedetcd.interfaces import Work
 from twistedetcd.mvcc.store import Store
@@ -68,6 +69,7 @@ CAUGHT: Mapping[str, Caught] = {
     "timers_by_the_wall": Caught((Rule.LEASE_ENDS, Rule.LEASE_KEPT), ("clock",), (2, 3, 6, 7)),
     "removed_member_that_votes": Caught((RAFT,), ("members",), (5, 6, 7)),
     "half_a_transaction": Caught((Rule.KEPT,), (), (1, 2, 3)),
+    "misread_length": Caught(("malformed request",), (), (1, 2, 3)),
     "right_that_stays": Caught(("was denied this",), (), (4, 5, 7)),
     "quota_that_decides_alone": Caught((CHRONICLE,), ("full",), (1, 2, 3)),
 }
@@ -212,6 +214,18 @@ class MutationTests(SynchronousTestCase):
             return [*results, responses.delimited(responses.RESPONSE_PUT, put)]
 
         self.patch(store.txn, "carry_out", half)
+        self.assert_caught()
+
+    def test_misread_length(self) -> None:
+        """The API reads a three-byte length as two bytes, and so accepts a truncated put."""
+
+        def misread(raw):
+            found = irregular.misread_put(request.Encoder(1).encode(request.PUT, raw))
+            return (
+                request.read_put(raw) if found is None else request.PlainPut(found.put.key, found.put.value)
+            )
+
+        self.patch(kv, "read_put", misread)
         self.assert_caught()
 
 

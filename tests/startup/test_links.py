@@ -12,10 +12,12 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.apply.chain import chain
 from twistedetcd.apply.request import Encoder, PlainPut, Request
 from twistedetcd.apply.txn import PUT, Transaction
+from twistedetcd.errors import EmptyKeyError, MemberError
 from twistedetcd.interfaces import IApplier
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
 from twistedetcd.raft.types import Entry
 from twistedetcd.startup import links
+from twistedetcd.work import finish
 
 
 @implementer(IApplier)
@@ -48,7 +50,7 @@ class LinksTests(SynchronousTestCase):
             made.append(Recorder(following, **options))
             return made[-1]
 
-        factory = SimpleNamespace(changes_results=False, link=link)
+        factory = SimpleNamespace(name="recorder", changes_results=False, link=link)
         self.patch(links, "chosen", lambda flag, word: (factory, {"size": 3}))
         store = Recorder()
         applier = chain(store, links.Links("recorder:size=3").before_store(""))
@@ -69,3 +71,27 @@ class LinksTests(SynchronousTestCase):
         ]
         (recorder,) = made
         self.assertEqual(({"size": 3}, expected, expected), (recorder.options, recorder.seen, store.seen))
+
+    def test_failure(self):
+        """A plugin's exception, also in sliced work, names the plugin and the entry; a rejection passes."""
+
+        def at_once(request, entry):
+            raise request.message
+
+        def later(request, entry):
+            yield
+            raise request.message
+
+        def run(apply, error):
+            plugin = Recorder()
+            plugin.apply = apply
+            factory = SimpleNamespace(name="broken", changes_results=False, link=lambda following: plugin)
+            self.patch(links, "chosen", lambda flag, word: (factory, {}))
+            applier = chain(Recorder(), links.Links("broken").before_store(""))
+            finish(applier.apply(Request(kinds.PUT, error), Entry(1, 42)))
+
+        for apply in (at_once, later):
+            error = self.assertRaises(MemberError, run, apply, ZeroDivisionError())
+            self.assertIn("plugin 'broken' failed on log entry 42 (put): ZeroDivisionError", str(error))
+            self.assertEqual(1, len(self.flushLoggedErrors(ZeroDivisionError)))
+            self.assertRaises(EmptyKeyError, run, apply, EmptyKeyError())

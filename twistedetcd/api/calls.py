@@ -11,6 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from twistedetcd.apply.request import canonical
 from twistedetcd.errors import (
     BackendError,
     Code,
@@ -27,7 +28,7 @@ from twistedetcd.work import begin
 _log = Logger()
 
 Handler = Callable[[Call, bytes, Any], None]
-"""Takes the call, the request's bytes and the request; raises `EtcdError` to refuse it."""
+"""Takes the call, the request's canonical encoding and the request; raises `EtcdError` to refuse it."""
 
 
 Admit = Callable[[Call, Callable[[], None]], None]
@@ -92,6 +93,7 @@ def method(member: EtcdServer, request_class: Any, handle: Handler, admit: Admit
     def unary(call: Call, raw: bytes) -> None:
         try:
             message = parse(raw)
+            raw = canonical(message)
             if call.request.terms is not None:
                 check_terms(member, call.request.terms)
             if admit is None:

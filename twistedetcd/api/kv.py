@@ -11,15 +11,14 @@ from google.protobuf.message import DecodeError, Message
 from twistedetcd.api.access import Access, Check
 from twistedetcd.api.calls import answer, check_terms, method, refuse, serve
 from twistedetcd.api.checks import check_delete_range, check_put, check_range, check_txn
-from twistedetcd.api.guarded import read_guarded_put
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply import responses, txn
 from twistedetcd.apply.permissions import READ
 from twistedetcd.apply.ranges import find
-from twistedetcd.apply.request import read_put
+from twistedetcd.apply.request import PlainPut, canonical, read_put
 from twistedetcd.apply.txn import Transaction
 from twistedetcd.auth.store import Caller
-from twistedetcd.errors import Code, EmptyKeyError, EtcdError
+from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import ITransaction, Work
 from twistedetcd.pb.rpc_pb2 import CompactionRequest, DeleteRangeRequest, RangeRequest, TxnRequest
 from twistedetcd.protocols.calls import SMALL_MESSAGE_BYTES
@@ -52,7 +51,6 @@ class KV:
         self._header = member.header
         self._applying = member.applying
         self._txn_operations_max = txn_operations_max
-        self._any_txn: Any = method(member, TxnRequest, self.txn).unary
 
     def methods(self) -> dict[str, Method]:
         """By name."""
@@ -61,7 +59,7 @@ class KV:
             "Range": Method(unary=self.range),
             "Put": Method(unary=self.put),
             "DeleteRange": method(member, DeleteRangeRequest, self.delete_range),
-            "Txn": Method(unary=self.guarded_put),
+            "Txn": method(member, TxnRequest, self.txn),
             "Compact": method(member, CompactionRequest, self.compact, self._access.for_root),
         }
 
@@ -73,10 +71,9 @@ class KV:
             request = read_put(raw)
             if call.request.terms is not None:
                 check_terms(self._member, call.request.terms)
-            if request.ignore_value or request.ignore_lease:
+            if not isinstance(request, PlainPut):
                 check_put(request)
-            elif not request.key:
-                raise EmptyKeyError
+                raw = canonical(request)
             if self._auth.enabled:
                 self._access.propose(kinds.PUT, raw, request, call)
             else:
@@ -121,17 +118,6 @@ class KV:
             refuse(call, error)
         except DecodeError as error:
             call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
-
-    def guarded_put(self, call: Call, raw: bytes) -> None:
-        """Txn, in fewer steps if it is the most common one that writes."""
-        transaction = read_guarded_put(raw) if call.request.terms is None else None
-        if transaction is None or not self._txn_operations_max:
-            self._any_txn(call, raw)
-            return
-        try:
-            self._write(call, raw, transaction)
-        except EtcdError as error:
-            refuse(call, error)
 
     def _get(self, call: Call, key: bytes) -> None:
         if (
@@ -199,13 +185,7 @@ class KV:
         if txn.is_read_only(transaction):
             self._begin_to_read_txn(call, transaction)
         else:
-            self._write(call, raw, transaction)
-
-    def _write(self, call: Call, raw: bytes, transaction: Transaction) -> None:
-        if self._auth.enabled:
             self._access.propose(kinds.TXN, raw, transaction, call)
-        else:
-            self._propose(kinds.TXN, raw, transaction, call)
 
     def _begin_to_read_txn(self, call: Call, transaction: Transaction) -> None:
         if txn.is_serializable(transaction):

@@ -1,8 +1,9 @@
 """
 A replicated request, as the applier sees it and as the log holds it.
 
-The client's bytes are wrapped, never encoded again: an entry is an ``InternalRaftRequest`` with
-its header and the one field that holds the request as it came.
+An entry is an ``InternalRaftRequest``: its header, then the one field that holds the request. Protobuf
+parsers disagree about duplicate fields, wrong wire types and padded varints, so requests are logged in their
+canonical encoding only.
 """
 
 from __future__ import annotations
@@ -11,14 +12,13 @@ import re
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from google.protobuf.message import DecodeError
-from google.protobuf.message_factory import GetMessageClass
-from google.protobuf.unknown_fields import UnknownFieldSet
+from google.protobuf.message import DecodeError, Message
 
+from twistedetcd.apply import irregular
 from twistedetcd.auth.store import Caller
-from twistedetcd.pb.raft_internal_pb2 import EmptyResponse, InternalRaftRequest, RequestHeader
-from twistedetcd.pb.rpc_pb2 import PutRequest
-from twistedetcd.varint import LOW, LOW_PARTS, number_of, varint
+from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest, RequestHeader
+from twistedetcd.pb.rpc_pb2 import PutRequest, TxnRequest
+from twistedetcd.varint import LOW, LOW_PARTS, SMALL, SMALL_VARINTS, varint
 
 _FIELDS = {field.name: field.number for field in InternalRaftRequest.DESCRIPTOR.fields}
 _NOT_REQUESTS = {"header", "ID"}
@@ -125,21 +125,36 @@ Put = PlainPut | PutRequest
 
 def read_put(raw: bytes) -> Put:
     """
-    Read a ``PutRequest``.
+    Parse a ``PutRequest``. The result is a `PlainPut` only if ``raw`` is its canonical encoding.
 
     Raises:
-        google.protobuf.message.DecodeError: It is none.
+        google.protobuf.message.DecodeError: The bytes are malformed.
     """
     length = len(raw)
-    # Field 1, of at most 127 bytes, then field 2, of less than 16 KiB, to the end.
-    if length > 4 and raw[0] == 0x0A and (at := raw[1] + 2) < 0x82 and at + 2 < length and raw[at] == 0x12:
-        size, start = raw[at + 1], at + 2
-        if size > 0x7F:
-            size = size & 0x7F | raw[start] << 7
-            start += 1
-        if start + size == length:
-            return PlainPut(raw[2:at], raw[start:])
+    # A key of 1 to 127 bytes, then a non-empty value that extends to the end.
+    if length > 5 and raw[0] == 0x0A and 2 < (at := raw[1] + 2) < 0x82 and (rest := length - at - 2) > 0:
+        if rest < 0x80:
+            if raw[at] == 0x12 and raw[at + 1] == rest:
+                return PlainPut(raw[2:at], raw[at + 2 :])
+        elif 0x80 < rest <= SMALL and raw[at] == 0x12 and raw[at + 1 : at + 3] == SMALL_VARINTS[rest - 1]:
+            return PlainPut(raw[2:at], raw[at + 3 :])
     return PutRequest.FromString(raw)
+
+
+def canonical(message: Message) -> bytes:
+    """Strip a parsed request of its unknown fields, in place, and return its canonical encoding."""
+    message.DiscardUnknownFields()
+    if type(message) is TxnRequest:
+        _strip_nested(message)
+    return message.SerializeToString()
+
+
+def _strip_nested(request: TxnRequest) -> None:
+    # upb parses 100 levels of nesting, but DiscardUnknownFields silently stops after 64.
+    for operation in request.success[:] + request.failure[:]:
+        if operation.HasField("request_txn"):
+            operation.DiscardUnknownFields()
+            _strip_nested(operation.request_txn)
 
 
 class Request(NamedTuple):
@@ -191,7 +206,7 @@ class Encoder:
         return (self._high << 14 | low) & _INT64_MAX or self.take_id()
 
     def encode(self, kind: str, raw: bytes, caller: Caller | None = None) -> bytes:
-        """The entry's data for one request, given as the client's own bytes, and perhaps who made it."""
+        """Return the entry data for a canonically encoded request and its caller, if authenticated."""
         header = LOW_PARTS[self._take()] + self._high_bytes
         if caller is not None:
             header += _caller_fields(caller)
@@ -230,56 +245,55 @@ def request_id(data: bytes) -> int:
 
 _HEADER_AT = len(_HEADER_TAG) + 1
 _as_put = re.compile(
-    rb"%b.\x08[\x80-\xff]*[\0-\x7f]%b([\x80-\xff]*[\0-\x7f])"
-    % (re.escape(_HEADER_TAG), re.escape(TAGS[PUT])),
-    re.DOTALL,
+    rb"%b[\x02-\x0b]\x08[\x80-\xff]*[\0-\x7f]%b([\x80-\xff]?[\0-\x7f])"
+    % (re.escape(_HEADER_TAG), re.escape(TAGS[PUT]))
 ).match
-"""Finds the size of a put in an entry whose header has only an id, as most entries are."""
+"""Matches the most common entry, a put below 16 KiB whose header has only an id; captures the put's size."""
 
 
 def decode(data: bytes) -> Request:
     """
-    Read an entry's data.
+    Parse an entry's data, including the non-canonical entries of earlier releases.
 
     Raises:
-        google.protobuf.message.DecodeError: The data is no ``InternalRaftRequest``.
+        google.protobuf.message.DecodeError: The data is not an ``InternalRaftRequest``.
         ValueError: The data holds no request that this version knows.
     """
     put = _as_put(data)
     if put is not None:
         size, start = put[1], put.end()
         header_end = _HEADER_AT + data[_HEADER_AT - 1]
-        if header_end + 1 + len(size) == start and start + number_of(size) == len(data):
+        if header_end + 1 + len(size) == start and size == varint(len(data) - start):
             return Request(PUT, read_put(data[start:]))
-    try:
-        internal = InternalRaftRequest.FromString(data)
-    except DecodeError:
-        return _decode_by_itself(data)
+    internal = irregular.misread_put(data)
+    if internal is None:
+        try:
+            internal = InternalRaftRequest.FromString(data)
+        except DecodeError:
+            internal = irregular.parse_deeply_nested(data)
     for field, message in internal.ListFields():
         if field.name not in _NOT_REQUESTS:
             return Request(field.name, message, internal.header.username, internal.header.auth_revision)
     raise ValueError("log entry without a request")
 
 
-def _decode_by_itself(data: bytes) -> Request:
+def canonical_entry(data: bytes) -> bytes:
     """
-    Decode the request apart from the entry around it, as it was decoded on arrival.
+    Return the data of a forwarded proposal with its request in canonical encoding.
 
-    Protobuf refuses messages that are nested too deep.  A request that was just within the limit on arrival
-    is too deep inside of an entry.
+    Followers of earlier releases forward their clients' bytes unchanged.
+
+    Raises:
+        google.protobuf.message.DecodeError: The data is not an ``InternalRaftRequest``.
+        ValueError: This version cannot apply the request, or the follower validated a different one.
     """
-    internal = InternalRaftRequest()
-    request = None
-    fields: Any = UnknownFieldSet(EmptyResponse.FromString(data))
-    for field in fields:
-        member = InternalRaftRequest.DESCRIPTOR.fields_by_number.get(field.field_number)
-        if member is None or member.message_type is None or field.wire_type != _DELIMITED:
-            continue
-        if member.name == "header":
-            internal.header.MergeFromString(field.data)
-        else:
-            message_type: Any = member.message_type
-            request = member.name, GetMessageClass(message_type).FromString(field.data)
-    if request is None:
-        raise ValueError("log entry without a request")
-    return Request(*request, internal.header.username, internal.header.auth_revision)
+    kind, message, username, auth_revision = decode(data)
+    if type(message) is PlainPut:
+        return data
+    if kind not in CARRIED_OUT:
+        raise ValueError(f"unsupported request kind {kind}")
+    if kind == PUT and irregular.misread_put(data) is not None:
+        raise ValueError("malformed put")
+    header = RequestHeader(ID=request_id(data), username=username, auth_revision=auth_revision)
+    head, raw = header.SerializeToString(), canonical(message)
+    return b"".join((_HEADER_TAG, varint(len(head)), head, TAGS[kind], varint(len(raw)), raw))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import binascii
 from base64 import b64decode
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -38,7 +37,7 @@ def _hash(request: Any) -> bytes:
     """The hash in a request; the member that the client asked has put it there."""
     try:
         return b64decode(request.hashedPassword, validate=True)
-    except binascii.Error:
+    except ValueError:  # not base64, or not even ASCII
         raise NoPasswordUserError from None  # upstream says so, too
 
 

@@ -156,7 +156,7 @@ class Index:
                     value_size = record[at]
                     if value_size > 0x7F:
                         at += 1
-                        value_size = value_size & 0x7F | record[at] << 7
+                        value_size = value_size & 0x7F | record[at] << 7 if record[at] < 0x80 else size
                     if at + 1 + value_size == size and insert(record[2:end], record_key):  # unless it exists
                         continue
                 found = after_key(record, end)

@@ -28,6 +28,7 @@ from twistedetcd.server.times import ApplyTimes, LateAnswers
 from twistedetcd.server.wait import Waiter, Waits
 
 BACKLOG_MAX = 5000  # committed entries that wait to be applied, beyond which requests are refused
+_NOT_DELIVERED = "failed to deliver the response to an applied request"
 
 
 class _Slow(NamedTuple):
@@ -196,7 +197,10 @@ class Applying:
                 # Before the reply, since that may have the batch sealed.
                 self.index, self.term = entry.index, entry.term
                 if waiter is not None:
-                    waiter.reply(response)
+                    try:
+                        waiter.reply(response)
+                    except Exception:
+                        self._log.failure(_NOT_DELIVERED)
         if count:
             times.add(kind, since, count)
         if late:
@@ -207,9 +211,16 @@ class Applying:
         """Note an entry that was refused, and so changed nothing, here and on every other member."""
         self.index, self.term = entry.index, entry.term
         if waiter is not None:
-            waiter.fail(error.code, error.message)
+            self._deliver(waiter.fail, error.code, error.message)
         else:
             self._log.debug("Entry {index} was refused: {error}", index=entry.index, error=error)
+
+    def _deliver(self, notify: Callable[..., None], *outcome: object) -> None:
+        """Notify a waiter. The entry is already applied, so an exception here must not stop the member."""
+        try:
+            notify(*outcome)
+        except Exception:
+            self._log.failure(_NOT_DELIVERED)
 
     def expire(self, now: float, error: EtcdError) -> None:
         """Tell what waits for a slow entry that its time is up.  The entry is carried out all the same."""
@@ -229,7 +240,7 @@ class Applying:
         self.times.add(slow.kind, slow.since, 1, request=_decoded(slow.entry).message)
         self.index, self.term = slow.entry.index, slow.entry.term
         if slow.waiter is not None:
-            slow.waiter.reply(response)
+            self._deliver(slow.waiter.reply, response)
         self._apply_backlog()
 
     def _not_applied(self, failure: Failure) -> None:

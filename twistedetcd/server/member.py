@@ -42,7 +42,7 @@ from twistedetcd.server.corruption import Corruption
 from twistedetcd.server.defragmentation import Defragmentation
 from twistedetcd.server.exchange import Exchange
 from twistedetcd.server.leases import RENEW, Leases
-from twistedetcd.server.proposal_check import can_be_carried_out
+from twistedetcd.server.proposal_check import checked_proposal
 from twistedetcd.server.quota import Quota
 from twistedetcd.server.raftnode import RaftNode
 from twistedetcd.server.readindex import Execute
@@ -365,10 +365,10 @@ class EtcdServer:
         """Stop, since this member was removed from the cluster."""
         self.failed(Failure(MemberRemovedError()))
 
-    def vet(self, entry: Entry) -> bool:
+    def vet(self, entry: Entry) -> Entry | None:
         """See `twistedetcd.server.peers.Peers`."""
         fits = len(entry.data) <= self._request_bytes_max
-        return fits and can_be_carried_out(entry, self.cluster)
+        return checked_proposal(entry, self.cluster) if fits else None
 
     def propose_own(self, kind: str, message: Any, waiter: Waiter | None) -> None:
         """As `propose`, but never refused: a replayed log may have filled the open batch."""
@@ -413,7 +413,7 @@ class EtcdServer:
 
         Args:
             kind: Its name in ``InternalRaftRequest``.
-            raw: The client's bytes.
+            raw: Its canonical encoding.
             message: The same, parsed.
             waiter: Gets the response; ``None`` if nothing waits for it.
             caller: Who makes it, if authentication is on.

@@ -110,8 +110,7 @@ class Peers:
         hurry: The same for what other members wait for: at once, if that is of use.
         lead: Returns the leader's id, 0 for no leader.
         removed: Called when another member says that this one was removed.
-        vet: Whether an entry that another member proposes may be in the log: once it is committed, every
-            member has to carry it out.
+        vet: Returns a forwarded proposal as it may enter the log, or ``None`` to drop it.
         request_timeout_seconds: How long the leader is asked.
 
     Attributes:
@@ -132,7 +131,7 @@ class Peers:
         hurry: Callable[[], None],
         lead: Callable[[], int],
         removed: Callable[[], None],
-        vet: Callable[[Entry], bool],
+        vet: Callable[[Entry], Entry | None],
         request_timeout_seconds: float,
     ) -> None:
         self._clock = clock
@@ -345,7 +344,7 @@ class Peers:
             self._log.warn("Dropped a {kind} that no member sends", kind=message.type.name)
             return
         if message.type is MessageType.PROP:
-            entries = tuple(entry for entry in message.entries if self._vet(entry))
+            entries = tuple(filter(None, map(self._vet, message.entries)))
             if not entries:
                 return
             message = message._replace(entries=entries)

@@ -1,4 +1,4 @@
-"""Checks that another member's proposal can be carried out: once committed, it must be."""
+"""Validation of forwarded proposals: once an entry is committed, every member must be able to apply it."""
 
 from __future__ import annotations
 
@@ -11,22 +11,25 @@ from twistedetcd.raft.errors import ConfChangeError
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType
 
 
-def can_be_carried_out(entry: Entry, roster: Roster) -> bool:
+def checked_proposal(entry: Entry, roster: Roster) -> Entry | None:
     """
-    Whether a proposal is one that members make; it may still be refused when it is applied.
+    Return a forwarded proposal in canonical encoding, or ``None`` if it must not enter the log.
+
+    A proposal that passes may still be rejected when it is applied.
 
     Args:
         entry: The proposal.
-        roster: The members.
+        roster: The cluster's members.
     """
     try:
         if entry.type == EntryType.NORMAL:
-            return kinds.decode(entry.data).kind in kinds.CARRIED_OUT
+            data = kinds.canonical_entry(entry.data)
+            return entry if data == entry.data else entry._replace(data=data)
         change = decode_change(entry)
         if not isinstance(change, ConfChange):
-            return False  # no member proposes several changes at once, and no roster knows them
+            return None  # members never propose joint changes, and the roster cannot apply them
         ConfChangeType(change.type)
         roster.refusal(change)
     except (ConfChangeError, DecodeError, ValueError, RecursionError):
-        return False
-    return True
+        return None
+    return entry

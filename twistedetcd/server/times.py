@@ -62,13 +62,16 @@ class ApplyTimes:
         """
         now = self.now()
         share = (now - since) / (succeeded + refused)
-        if succeeded:
-            self._histogram(kind, True).add(share, succeeded)
-        if refused:
-            self._histogram(kind, False).add(share, refused)
-        if share > self.slow_seconds:
-            self.slow += succeeded + refused
-            self._tell(kind, share, () if request is None else messages(request))
+        try:
+            if succeeded:
+                self._histogram(kind, True).add(share, succeeded)
+            if refused:
+                self._histogram(kind, False).add(share, refused)
+            if share > self.slow_seconds:
+                self.slow += succeeded + refused
+                self._tell(kind, share, () if request is None else messages(request))
+        except Exception:  # metrics and logging must not stop the apply loop
+            self._log.failure("failed to record apply latency")
         return now
 
     def read(self, since: float, requests: Iterable[Message]) -> None:
@@ -80,9 +83,12 @@ class ApplyTimes:
             requests: What was asked for.
         """
         took = self.now() - since
-        if took > self.slow_seconds:
-            self.slow += 1
-            self._tell("read-only", took, requests)
+        try:
+            if took > self.slow_seconds:
+                self.slow += 1
+                self._tell("read-only", took, requests)
+        except Exception:  # metrics and logging must not stop the apply loop
+            self._log.failure("failed to log a slow read")
 
     def _tell(self, kind: str, took: float, requests: Iterable[Message]) -> None:
         tell(
@@ -138,12 +144,15 @@ class LateAnswers:
         """
         since = self.since(now)
         late = [one for one in requests if one[0] < since and isinstance(one[1], Asked)]
-        if late:
-            tell(
-                self._log.warn,
-                "request stats",
-                time_spent=seconds(now + self._timeout_seconds - min(until for until, _ in late)),
-                expected_duration=seconds(self.late_seconds),
-                request_count=len(late),
-                request_content=in_short(chain.from_iterable(messages(request) for _, request in late)),
-            )
+        try:
+            if late:
+                tell(
+                    self._log.warn,
+                    "request stats",
+                    time_spent=seconds(now + self._timeout_seconds - min(until for until, _ in late)),
+                    expected_duration=seconds(self.late_seconds),
+                    request_count=len(late),
+                    request_content=in_short(chain.from_iterable(messages(request) for _, request in late)),
+                )
+        except Exception:  # metrics and logging must not stop the apply loop
+            self._log.failure("failed to log slow requests")

@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from twisted.logger import Logger
 from zope.interface import implementer
 
 from twistedetcd.apply.chain import Link
 from twistedetcd.apply.request import PlainPut, Request, decode
 from twistedetcd.apply.txn import Transaction
 from twistedetcd.config.plugins import chosen
-from twistedetcd.errors import ConfigError, MemberError
-from twistedetcd.interfaces import IApplier
+from twistedetcd.errors import BackendError, ConfigError, EtcdError, MemberError
+from twistedetcd.interfaces import IApplier, Work
 from twistedetcd.raft.types import Entry
 
 
@@ -58,22 +59,24 @@ class Links:
 
 
 def _link(factory: Any, options: dict[str, Any]) -> Link:
-    return lambda following: _Messages(IApplier(factory.link(following, **options)))
+    return lambda following: _PluginApplier(factory.name, IApplier(factory.link(following, **options)))
 
 
 @implementer(IApplier)
-class _Messages:
+class _PluginApplier:
     """
-    Has a plugin's link get each request as a protobuf message, also what the member has taken apart.
-
-    So the link gets the same where a client asked and where the entry comes from the log.
+    Adapter around a plugin's applier: passes requests as protobuf messages, and names the plugin on failure.
 
     Args:
-        link: The plugin's.
+        name: The plugin's name.
+        applier: The plugin's applier.
     """
 
-    def __init__(self, link: IApplier) -> None:
-        self._apply = link.apply
+    _log = Logger()
+
+    def __init__(self, name: str, applier: IApplier) -> None:
+        self._name = name
+        self._apply = applier.apply
 
     def apply(self, request: Request, context: Entry) -> Any:
         message = request.message
@@ -81,4 +84,25 @@ class _Messages:
             request = request._replace(message=decode(context.data).message)
         elif isinstance(message, PlainPut):
             request = request._replace(message=message.message())
-        return self._apply(request, context)
+        try:
+            result = self._apply(request, context)
+        except (EtcdError, BackendError, MemberError):
+            raise
+        except Exception as error:
+            raise self._failure(request, context, error) from error
+        return result if type(result) is bytes else self._finish(result, request, context)
+
+    def _finish(self, work: Work[bytes], request: Request, entry: Entry) -> Work[bytes]:
+        try:
+            return (yield from work)
+        except (EtcdError, BackendError, MemberError):
+            raise
+        except Exception as error:
+            raise self._failure(request, entry, error) from error
+
+    def _failure(self, request: Request, entry: Entry, error: Exception) -> MemberError:
+        self._log.failure("exception in applier plugin {plugin}", plugin=self._name)
+        return MemberError(
+            f"applier plugin {self._name!r} failed on log entry {entry.index} ({request.kind}): {error!r}; "
+            "fix the plugin and restart the member, which applies the entry again"
+        )

@@ -11,7 +11,8 @@ from twistedetcd.errors import AuthOldRevisionError, Code, InvalidAuthTokenError
 from twistedetcd.pb.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
 from twistedetcd.pb.services import METHODS, Method
 from twistedetcd.testing.checks import Operation, Refused, Unknown, Watch, outcome
-from twistedetcd.testing.simulation.calls import REFUSED, ClientCall, Road
+from twistedetcd.testing.encodings import unusual
+from twistedetcd.testing.simulation.calls import REFUSED, ClientCall, Header, Road
 
 if TYPE_CHECKING:
     from random import Random
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
     from twistedetcd.timers import TimedCall
 
 Outcome = Message | Refused | Unknown
+UNUSUAL = 0.2
+"""The share of requests that are sent in a non-canonical encoding."""
 GAVE_UP = "gave up waiting"
 _LOG_IN = {error.message for error in (AuthOldRevisionError, InvalidAuthTokenError, UserEmptyError)}
 """To whoever says that, etcd's clients log in."""
@@ -58,6 +61,7 @@ class Caller:
         self.road = road
         self.record = record
         self.user = ""
+        self._encodings = world.random(f"encodings of {name}")
         self._token: bytes | None = None
         self._logging_in = False
 
@@ -77,8 +81,18 @@ class Caller:
 
     def call(self, received: Any, ended: Any) -> ClientCall:
         """Make a call of any kind, which is not recorded."""
-        headers = () if self._token is None else ((b"token", self._token),)
-        return ClientCall(self.world, self.random, self.road, received, ended, headers)
+        return ClientCall(self.world, self.random, self.road, received, ended, self.headers)
+
+    @property
+    def headers(self) -> tuple[Header, ...]:
+        """The metadata that authenticates this client."""
+        return () if self._token is None else ((b"token", self._token),)
+
+    def encode(self, request: Message) -> bytes:
+        """Encode a request, sometimes in a valid but non-canonical way."""
+        if self._encodings.random() < UNUSUAL:
+            return unusual(self._encodings, request)
+        return request.SerializeToString()
 
     def refused(self, machine: Machine, text: str) -> None:
         """Log in, if that is what a refusal asks for."""
@@ -119,7 +133,7 @@ class _Asking:
         self._timeout: TimedCall = caller.world.clock.callLater(timeout_seconds, self._late)
         self._call = caller.call(self._received, self._ended)
         metadata = ((b"hasleader", b"true"),) if caller.random.random() < 0.2 else ()
-        message = request.SerializeToString()
+        message = caller.encode(request)
         self._call.begin(machine, method.path, None if self._stream else message, *metadata)
         if self._stream:
             self._call.send(message)

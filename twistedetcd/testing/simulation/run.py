@@ -21,6 +21,7 @@ from twistedetcd.testing.simulation.clients import Client
 from twistedetcd.testing.simulation.cluster import Cluster, founding_configs
 from twistedetcd.testing.simulation.ending import UnreadableError, check_membership, read_history
 from twistedetcd.testing.simulation.keepers import Keeper
+from twistedetcd.testing.simulation.malformed import MalformedClient
 from twistedetcd.testing.simulation.nemesis import KINDS, Nemesis
 from twistedetcd.testing.simulation.operator import Operator
 from twistedetcd.testing.simulation.transcript import Transcript
@@ -115,10 +116,12 @@ class Simulation:
         self.operator = Operator(self._caller("op", Road()), self.cluster)
         self.nemesis = Nemesis(self.cluster, kinds, self.road, self.operator)
         machines = self.cluster.machines
+        callers = [self._caller(f"c{number}") for number in range(1, CLIENTS + 1)]
         self.clients = [
-            Client(self._caller(f"c{number}"), number, machines, CALLS_PER_SECOND / CLIENTS)
-            for number in range(1, CLIENTS + 1)
+            Client(caller, number, machines, CALLS_PER_SECOND / CLIENTS)
+            for number, caller in enumerate(callers, 1)
         ]
+        self._malformed = MalformedClient(callers[0], machines)
         self.keepers = [
             Keeper(self._caller(f"k{number}"), CLIENTS + number, machines) for number in range(1, KEEPERS + 1)
         ]
@@ -159,6 +162,7 @@ class Simulation:
         running += [watcher.run() for watcher in self.watchers]
         if self.administrator is not None:
             running[CLIENTS + KEEPERS : CLIENTS + KEEPERS] = self.administrator.run()
+        self._malformed.run(seconds)
         self.nemesis.start()
         world.clock.advance(seconds)
         self.nemesis.stop()

@@ -1,0 +1,171 @@
+"""Every hand-written protobuf decoder agrees with the protobuf library."""
+
+import contextlib
+from itertools import product
+from random import Random
+
+from google.protobuf.message import DecodeError
+from twisted.trial.unittest import SynchronousTestCase
+
+from twistedetcd import wire
+from twistedetcd.apply import request as kinds
+from twistedetcd.apply.txn import messages
+from twistedetcd.backends.memory import MemoryBackend
+from twistedetcd.errors import BackendError
+from twistedetcd.mvcc import revision
+from twistedetcd.mvcc.pending import Pending
+from twistedetcd.mvcc.store import Store
+from twistedetcd.pb import raft_pb2
+from twistedetcd.pb.kv_pb2 import KeyValue
+from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest, RequestHeader
+from twistedetcd.pb.rpc_pb2 import PutRequest
+from twistedetcd.raft.changebytes import decode_change
+from twistedetcd.raft.errors import ConfChangeError
+from twistedetcd.raft.types import Entry, EntryType
+from twistedetcd.schema import KEY
+from twistedetcd.testing.encodings import NUMBERS, SIZES, arbitrary, unusual, variants
+from twistedetcd.varint import varint
+from twistedetcd.work import finish
+
+KEY_SIZES = (0, 1, 127, 128)
+
+
+def parsed(parse, data):
+    """Return what a decoder makes of the data, or ``None`` if it rejects them."""
+    with contextlib.suppress(DecodeError, ValueError, ConfChangeError, BackendError):
+        return parse(data)
+    return None
+
+
+def entry_of(message):
+    return Entry(message.Term, message.Index, message.Data, message.Type)
+
+
+class DecoderTests(SynchronousTestCase):
+    def setUp(self):
+        self.random = Random(1)
+
+    def compare(self, message, decode, convert, may_reject=False):
+        """Compare on variants of a message; with ``may_reject`` only the canonical one must be accepted."""
+        for number, data in enumerate(
+            variants(self.random, message, 2 if message.ByteSize() > 10**6 else 12)
+        ):
+            reference, found = parsed(type(message).FromString, data), parsed(decode, data)
+            if not (found is None and may_reject and number):
+                expected = None if reference is None else convert(reference)
+                self.assertTrue(expected == found, f"{len(data)} bytes: {data[:160].hex()}")
+
+    def puts(self):
+        for key, value in product(KEY_SIZES, SIZES):
+            yield PutRequest(key=b"\x12" * key, value=b"\x01" * value)
+        for _ in range(50):
+            yield arbitrary(self.random, PutRequest)
+
+    def test_generator(self):
+        """An unusual encoding means the same as the canonical one."""
+        differing = 0
+        for _ in range(50):
+            message = arbitrary(self.random, InternalRaftRequest)
+            data = unusual(self.random, message)
+            differing += data != message.SerializeToString()
+            self.assertEqual(message.SerializeToString(), kinds.canonical(message.FromString(data)))
+        self.assertGreater(differing, 40)
+
+    def test_puts(self):
+        """A put is read as protobuf reads it, and takes the fast path only in its canonical encoding."""
+
+        def decode(data):
+            put = kinds.read_put(data)
+            [message] = messages(put)
+            self.assertTrue(message is put or message.SerializeToString() == data, data[:40])
+            return message
+
+        for put in self.puts():
+            self.compare(put, decode, lambda message: message)
+
+    def test_requests_in_entries(self):
+        """Entry data is read as protobuf reads it, whether the header or the request comes first."""
+
+        def decode(data):
+            request = kinds.decode(data)
+            return request._replace(message=next(messages(request.message)))
+
+        def reference(data):
+            found = InternalRaftRequest.FromString(data)
+            return (
+                kinds.Request(kinds.PUT, found.put, found.header.username) if found.HasField("put") else None
+            )
+
+        for put in self.puts():
+            header = RequestHeader(ID=self.random.choice(NUMBERS), username=self.random.choice(("", "", "u")))
+            head = InternalRaftRequest(header=header)
+            for body in variants(self.random, InternalRaftRequest(put=put), 1):
+                plain = head.SerializeToString()
+                self.assertEqual(header.ID, kinds.request_id(plain + body))
+                for data in (plain + body, unusual(self.random, head) + body, body + plain):
+                    self.assertTrue(parsed(reference, data) == parsed(decode, data), data[:160].hex())
+
+    def test_entries(self):
+        """A raft entry is read as protobuf reads it, by itself and after its predecessor."""
+        for size, index in [*product(SIZES, [20_000]), *product([3], NUMBERS[1:])]:
+
+            def in_run(data, index=index):
+                run = wire.EntryRun()
+                run.decode(wire.encode_entry(Entry(index, index - 1, b"x")))
+                return run.decode(data)[0]
+
+            entry = raft_pb2.Entry(Type=0, Term=index, Index=index, Data=bytes(size))
+            for decode in (wire.decode_entry, in_run):
+                self.compare(entry, decode, entry_of, may_reject=True)
+
+    def test_messages(self):
+        """A raft message is read as protobuf reads it."""
+
+        def convert(one):
+            head = one.type, one.to, getattr(one, "from"), one.term, one.logTerm, one.index
+            snapshot = (
+                wire.decode_snapshot(one.snapshot.SerializeToString()) if one.HasField("snapshot") else None
+            )
+            tail = one.commit, snapshot, one.reject, one.rejectHint, one.context, one.vote, ()
+            return (*head, tuple(map(entry_of, one.entries)), *tail)
+
+        found = [arbitrary(self.random, raft_pb2.Message, depth=number % 4) for number in range(60)]
+        for size in SIZES:
+            run = [Entry(2, 20_000 + number, bytes(size)) for number in range(2)]
+            for fields in ({"entries": run}, {"context": bytes(size)}):
+                found.append(raft_pb2.Message.FromString(wire.encode_message(wire.Message(3, **fields))))
+        for message in found:
+            self.compare(message, wire.decode_message, convert, may_reject=True)
+
+    def test_configuration_changes(self):
+        """A membership change is read as protobuf reads it."""
+        for size in SIZES:
+            change = arbitrary(self.random, raft_pb2.ConfChange)
+            change.context = bytes(size)
+            self.compare(
+                change,
+                lambda data: decode_change(Entry(1, 1, data, EntryType.CONF_CHANGE)),
+                lambda one: (one.id, one.type, one.node_id, one.context),
+                may_reject=True,
+            )
+
+    def test_records(self):
+        """Records are written as protobuf writes them, and restoring a store reads them as it does."""
+
+        def restore(data):
+            backend = MemoryBackend()
+            backend.write({KEY: {revision.record_key(200, 0): data}})
+            store = Store(Pending(backend), 10)
+            leases = finish(store.restore())
+            return store.write().keys(b"", b"\xff", 10), dict(leases)
+
+        shapes = [(1, 200, 1, 0), (127, 2, 127, 0), (128, 2, 128, 0), (1, 200, 1, -5)]
+        for size, (key_size, created, version, lease) in product(SIZES, shapes):
+            key, value = b"k" * key_size, bytes(size)
+            record = KeyValue(
+                key=key, create_revision=created, mod_revision=200, version=version, value=value, lease=lease
+            )
+            data = revision.record(key, varint(created), varint(200), version, value, lease)
+            self.assertTrue(record.SerializeToString() == data)
+            self.assertEqual((key, created == 200), (revision.key_of(data), revision.is_new(data, key, 200)))
+            self.compare(record, restore, lambda one: ([one.key], {one.key: one.lease} if one.lease else {}))

@@ -1,0 +1,87 @@
+"""
+Log entries that protobuf alone does not parse as their proposer did.
+
+These entries were acknowledged to a client, so every member must apply them, with the same result.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from google.protobuf.message import DecodeError, Message
+from google.protobuf.unknown_fields import UnknownFieldSet
+
+from twistedetcd.pb.raft_internal_pb2 import EmptyResponse, InternalRaftRequest
+from twistedetcd.pb.rpc_pb2 import RequestOp, TxnRequest
+
+_DELIMITED = 2
+_MISREAD_ENTRY_SIZES = range(16 * 1024, 64 * 1024)
+"""A misread value has 16 to 32 KiB; the remainder allows for the key and the header."""
+
+
+def misread_put(data: bytes) -> InternalRaftRequest | None:
+    """
+    Return the put that release 0.1.0 took an entry for, or ``None`` if that release agreed with protobuf.
+
+    It read at most two bytes of a value's length, and accepted the put if that length happened to reach the
+    end of the request. That is never the case for a canonical encoding.
+
+    Raises:
+        google.protobuf.message.DecodeError: The entry around the put is malformed.
+    """
+    if len(data) not in _MISREAD_ENTRY_SIZES:
+        return None
+    internal = InternalRaftRequest()
+    fields = dict(_submessages(internal, data))
+    raw = fields.get("put", b"")
+    if len(raw) not in _MISREAD_ENTRY_SIZES or raw[0] != 0x0A or raw[1] > 0x7F:
+        return None
+    at = raw[1] + 2
+    tag, low, high = raw[at : at + 3]
+    if tag != 0x12 or low < 0x80 or high < 0x80 or at + 3 + (low & 0x7F | high << 7) != len(raw):
+        return None
+    internal.header.ParseFromString(fields.get("header", b""))
+    internal.put.key, internal.put.value = raw[2:at], raw[at + 3 :]
+    return internal
+
+
+def parse_deeply_nested(data: bytes) -> InternalRaftRequest:
+    """
+    Parse an entry that exceeds protobuf's nesting limit although its parts did not on arrival.
+
+    The entry adds a level to the request, and release 0.1.0 parsed a transaction's operations separately.
+
+    Raises:
+        google.protobuf.message.DecodeError: The entry is malformed.
+    """
+    internal = InternalRaftRequest()
+    _parse_parts(internal, data, (TxnRequest, RequestOp))
+    return internal
+
+
+def _parse_parts(message: Message, data: bytes, containers: tuple[type[Message], ...]) -> None:
+    """Parse each submessage separately; ``containers`` lists the types that may be split further."""
+    for name, part in _submessages(message, data):
+        field = getattr(message, name)
+        child = field if isinstance(field, Message) else field.add()
+        child.SetInParent()
+        try:
+            child.ParseFromString(part)
+        except DecodeError:
+            if not isinstance(child, containers[:1]):
+                raise
+            child.Clear()
+            _parse_parts(child, part, containers[1:])
+
+
+def _submessages(message: Message, data: bytes) -> list[tuple[str, bytes]]:
+    """Return the name and the bytes of each submessage in an encoded message."""
+    known = message.DESCRIPTOR.fields_by_number
+    fields: Any = UnknownFieldSet(EmptyResponse.FromString(data))
+    return [
+        (known[number].name, field.data)
+        for field in fields
+        if (number := field.field_number) in known
+        and known[number].message_type
+        and field.wire_type == _DELIMITED
+    ]

@@ -1,0 +1,54 @@
+"""A simulated client that sends malformed requests, which members must reject."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from twistedetcd.errors import Code
+from twistedetcd.pb.rpc_pb2 import PutRequest, RequestOp, TxnRequest
+from twistedetcd.testing.encodings import SIZES
+from twistedetcd.testing.simulation.caller import Caller
+from twistedetcd.testing.simulation.calls import HUNG_UP, REFUSED, ClientCall, Road
+
+if TYPE_CHECKING:
+    from twistedetcd.testing.simulation.machine import Machine
+
+INTERVAL_SECONDS = 0.5
+_VALUE_SIZES = [size for size in SIZES if size < 64 * 1024]
+
+
+class MalformedClient:
+    """
+    Sends truncated puts and transactions at intervals.
+
+    Args:
+        caller: The client whose credentials are used.
+        machines: The machines whose members may be called.
+    """
+
+    def __init__(self, caller: Caller, machines: Sequence[Machine]) -> None:
+        self._caller = caller
+        self._machines = machines
+        self._random = caller.world.random("malformed requests")
+
+    def run(self, seconds: float) -> None:
+        """Schedule requests for the next ``seconds``."""
+        for number in range(int(seconds / INTERVAL_SECONDS)):
+            self._caller.world.clock.callLater(number * INTERVAL_SECONDS, self._send)
+
+    def _send(self) -> None:
+        random, caller = self._random, self._caller
+        put = PutRequest(key=b"malformed", value=bytes(random.choice(_VALUE_SIZES)))
+        txn = TxnRequest(success=[RequestOp(request_put=put)])
+        name, request = ("Put", put) if random.random() < 0.8 else ("Txn", txn)
+        call = ClientCall(caller.world, random, Road(), lambda response: None, self._ended, caller.headers)
+        call.begin(
+            random.choice(self._machines), f"/etcdserverpb.KV/{name}", request.SerializeToString()[:-1]
+        )
+
+    def _ended(self, code: Code, text: str) -> None:
+        if code is not Code.INTERNAL and text not in (REFUSED, HUNG_UP):
+            self._caller.world.problem(
+                "", f"a malformed request was not rejected as such: {code.name} {text}"
+            )
