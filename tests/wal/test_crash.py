@@ -14,6 +14,8 @@ from twistedetcd.testing.wal import entry
 from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import exists
 from twistedetcd.wal.reading import verify
+from twistedetcd.wal.record import ENTRY, encode_records
+from twistedetcd.wal.scanner import WINDOW_BYTES
 
 
 class TornEndTests(LogCase):
@@ -226,6 +228,68 @@ class TornEndTests(LogCase):
                 found = [self.data(f"wal/{name}") for name in self.disk.list("wal") if FIRST[4:] in name]
                 self.assertIn(torn, found, (steps, chance))
                 self.assertEqual([entry(1)], self.read().entries)
+
+
+class StaleTailTests(LogCase):
+    """Unrecognizable bytes after the last record are a torn tail, unless they hide something."""
+
+    def write(self, commit=2):
+        """Save two entries on a new disk and return the offset after them."""
+        self.use(SimulatedFiles(Random(1)))
+        wal = self.create()
+        self.save(wal, entry(1), entry(2), state=HardState(1, 1, commit))
+        wal.close()
+        return wal._offset
+
+    def assert_refused(self, offset, applied=0):
+        before = self.data(FIRST)
+        with self.assertRaisesRegex(WALCorruptError, f"corrupt at offset {offset}: "):
+            SegmentedWAL.open(self.disk, "wal", 0, 0, options=OPTIONS).read_all(applied)
+        self.assertEqual(before, self.data(FIRST))
+
+    def test_repaired(self):
+        """The tail is cut off and kept in a copy, and the WAL accepts new entries."""
+        random = Random(1)
+        fields = (b"", bytes(8), b"\xff" * 8, b"old text", (1 << 40).to_bytes(8, "little"))
+        for field, size in product(fields, (5, 8, 9, 300, 512, 5000)):
+            end = self.write()
+            self.disk.open(FIRST).write(end, field + random.randbytes(size))
+            before = self.data(FIRST)
+            wal = SegmentedWAL.open(self.disk, "wal", 0, 0, options=OPTIONS)
+            self.assertEqual(before, self.data(wal.read_all(2).broken_copy))
+            self.save(wal, entry(3))
+            self.crash()
+            self.assertEqual([entry(1), entry(2), entry(3)], self.read().entries)
+
+    def test_record_follows(self):
+        """A later record makes it corruption, also across the boundary of a read window."""
+        frame, _ = encode_records(0, ENTRY, [b"data"])
+        for distance in (16, 2000, *range(WINDOW_BYTES - 24, WINDOW_BYTES + 16, 8)):
+            end = self.write()
+            self.disk.open(FIRST).write(end, (b"\xff" * 16).ljust(distance, b"\0") + frame)
+            self.assert_refused(end)
+
+    def test_known_index_beyond(self):
+        """A commit or applied index after the last readable entry makes it corruption."""
+        for commit, applied in ((3, 0), (2, 3)):
+            end = self.write(commit)
+            self.disk.open(FIRST).write(end, b"\xff" * 300)
+            self.assert_refused(end, applied)
+
+    def test_recognizable_record(self):
+        """A last record that still has its length field or its header is corrupt."""
+        frame, _ = encode_records(0, ENTRY, [b"data" * 20])
+        for damaged in (b"\xff" * 8 + frame[8:], bytes(8) + frame[8:], frame[:8] + b"\xff" * 100):
+            end = self.write()
+            self.disk.open(FIRST).write(end, damaged)
+            self.assert_refused(end)
+
+    def test_earlier_segment(self):
+        """Only the last segment can have a torn tail."""
+        self.filled()
+        end = len(self.data(FIRST))
+        self.disk.open(FIRST).write(end, b"\xff" * 300)
+        self.assert_refused(end)
 
 
 def refuse_sync(what: str, path: str) -> None:

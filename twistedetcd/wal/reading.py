@@ -69,8 +69,17 @@ class Reading:
             raise scanner.corrupt("the segment ends before its metadata")
         if not self._snapshot_index and not self._snapshot_seen:
             raise scanner.corrupt("the first segment ends before its first record of a snapshot")
+        if scanner.stale:
+            self._check_complete(scanner)
         self.crc = scanner.crc
         return scanner
+
+    def _check_complete(self, scanner: RecordScanner) -> None:
+        """Raise `WALCorruptError` if a committed or applied entry lies beyond the last readable record."""
+        last = max([self._last_index, *(snapshot.index for snapshot in self.snapshots)])
+        known = max(self.hard_state.commit, self.applied_index)
+        if known > last:
+            raise scanner.corrupt(f"entry {known} was committed, but nothing after entry {last} is readable")
 
     def finish(self, directory: str) -> Recovered:
         """

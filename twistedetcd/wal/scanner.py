@@ -8,10 +8,14 @@ torn end of the log only if one of its sectors is wholly zero; else it was durab
 A frame starts at a multiple of 8, so its length field lies in one sector and is whole or zero.  A wrong one
 is never the work of a torn write.  Its padding, the record's own length, or what follows it give it away;
 upstream does not look there, and takes such a record for the end of the log.
+
+Some storage exposes stale bytes instead of zeros after a power failure.  Bytes with neither a plausible
+length field nor a record header are therefore a torn tail too, unless a record follows them.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
@@ -27,6 +31,8 @@ WINDOW_BYTES: Final = 1 << 20
 _LENGTH_BYTES = 8
 _LENGTH_MASK = (1 << 56) - 1
 _CRC_MAX = (1 << 32) - 1
+_HEADER_START = re.compile(rb"\x08[\x01-\x05]\x10")  # a known record type, then the tag of the checksum
+_HEADER_BYTES_MAX = 24
 
 
 class _Header(NamedTuple):
@@ -89,6 +95,23 @@ def _parse_varint(buffer: bytes, position: int, end: int) -> tuple[int, int]:
     return 0, -1
 
 
+def _parse_length(field: int) -> int | None:
+    """Return the record length in a length field, or ``None`` if the padding byte contradicts it."""
+    length = field & _LENGTH_MASK
+    padding = -length % 8
+    return length if field >> 56 == (0x80 | padding if padding else 0) else None
+
+
+def _starts_frame(head: bytes) -> bool:
+    """Return whether ``head`` starts with a length field and a record header that agree."""
+    length = _parse_length(int.from_bytes(head[:_LENGTH_BYTES], "little"))
+    try:
+        header = _parse_header(head, _LENGTH_BYTES, len(head), length) if length else None
+    except _MalformedError:
+        return False
+    return header is not None and header.length == length
+
+
 class RecordScanner:
     """
     The records of one segment, in order: iterate once, then ask how it ended.
@@ -97,6 +120,8 @@ class RecordScanner:
         offset: Where the last whole record ended, in bytes; the next one would start there.
         crc: The running checksum there; ``None`` before any record was read.
         torn: Whether an unfinished write follows, which a repair may cut off; only in the last segment.
+        stale: Whether that tail is unrecognizable.  It could also be records that were overwritten, so the
+            caller must check that no entry is known to be missing.
     """
 
     def __init__(
@@ -119,6 +144,7 @@ class RecordScanner:
         self.offset = 0
         self.crc = crc
         self.torn = False
+        self.stale = False
 
     def __iter__(self) -> Iterator[tuple[int, bytes]]:
         """
@@ -213,18 +239,46 @@ class RecordScanner:
         if field == 0:
             # The sectors of a write that never arrived are zero to their ends.
             if any(self._read(self.offset, SECTOR_BYTES - self.offset % SECTOR_BYTES)):
-                raise self.corrupt("the length field is zero, and what follows it is not")
+                self._end_stale("the length field is zero, and what follows it is not")
             return None
-        length = field & _LENGTH_MASK
-        padding = -length % 8
-        if field >> 56 != (0x80 | padding if padding else 0):
-            raise self.corrupt(f"the length field is malformed: {field:#018x}")
+        length = _parse_length(field)
+        if length is None:
+            self._end_stale(f"the length field is malformed: {field:#018x}")
+            return None
         return length
+
+    def _end_stale(self, reason: str) -> None:
+        """Handle an implausible length field: a torn tail, unless a record is recognizable from here on."""
+        if self._has_header() or self._record_follows():
+            raise self.corrupt(reason)
+        self._end_torn(reason)
+        self.stale = True
+
+    def _has_header(self) -> bool:
+        """Return whether the start of a record follows the length field at `offset`."""
+        return bool(_HEADER_START.match(self._read(self.offset + _LENGTH_BYTES, _HEADER_BYTES_MAX)))
+
+    def _record_follows(self) -> bool:
+        """
+        Return whether a frame starts anywhere after `offset`.
+
+        Only the framing is checked, because each checksum depends on the unreadable bytes before it.
+        """
+        for start in range(self.offset, self._size, WINDOW_BYTES):
+            window = self._read(start, min(WINDOW_BYTES + SECTOR_BYTES, self._size - start))
+            for match in _HEADER_START.finditer(window, _LENGTH_BYTES):
+                if _starts_frame(window[match.start() - _LENGTH_BYTES : match.start() + _HEADER_BYTES_MAX]):
+                    return True
+        return False
 
     def _end_early(self, length: int, available: int) -> None:
         """Handle a record that the file ends in."""
-        self._check_header(length, available - _LENGTH_BYTES)
-        self._end_torn(f"a record of {length} bytes does not fit into the file")
+        reason = f"a record of {length} bytes does not fit into the file"
+        if self._has_header():
+            self._check_header(length, available - _LENGTH_BYTES)
+            self._end_torn(reason)
+        else:
+            self._end_stale(reason)  # Random bytes pass for a length field once in 256 times.
 
     def _end_broken(self, length: int, reason: str) -> None:
         """Handle a record that is complete, but wrong."""
