@@ -92,6 +92,14 @@ class CarryingTests(SynchronousTestCase):
         again.start()
         self.compare(again, expected)
 
+    def test_directory_in_use(self) -> None:
+        """Import and export refuse the data directory of a running etcd, and write nothing."""
+        source, target = self.etcd.data, self.etcd.directory / "target"
+        for command, argument, data_dir in (("import", source, target), ("export", target, source)):
+            with self.assertRaisesRegex(AssertionError, "ended with 1: .* in use by a running etcd"):
+                run(script("twistedetcdutl"), command, str(argument), f"--data-dir={data_dir}")
+            self.assertFalse(target.exists())
+
     def test_running(self) -> None:
         """One that runs, under load, becomes a member of ours: nothing acknowledged is lost."""
         acknowledged: dict[bytes, int] = {}

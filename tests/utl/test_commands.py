@@ -116,6 +116,17 @@ class StatusTests(UtlCase):
             reason = self.refused(*command.split(), self.saved)
             self.assertTrue(reason.startswith(f"{self.saved}: the store is damaged"), reason)
 
+    def test_bad_digest(self) -> None:
+        """A wrong or missing digest causes a warning; the exit status stays 0, as with etcdutl."""
+        with open(self.saved, "rb") as file:
+            whole = file.read()
+        for content, reason in ((whole.replace(b"v29", b"w29"), "sha256"), (whole[:-32], "missing hash")):
+            with open(self.saved, "wb") as file:
+                file.write(content)
+            status, out, err = self.run_line("snapshot", "status", self.saved, "-wjson")
+            self.assertEqual((0, 32), (status, json.loads(out)["revision"]))
+            self.assertRegex(err, f"^Warning: .*{reason}")
+
     def test_sizes(self) -> None:
         """Sizes are for people."""
         sizes = {

@@ -62,6 +62,10 @@ from twistedetcd.wire import Metadata, decode_metadata, encode_metadata
 from twistedetcd.work import SLICE_KEYS, finish
 
 CHECKPOINT_SECONDS = 300.0  # how often the remaining TTL of a long lease is recorded, if at all
+STAGING_DIRECTORY = "member.unfinished"
+"""Where restore and import build a member inside the data directory, until they rename it to ``member``."""
+STAGING_MARKER = "unfinished.tmp"
+"""Marks a separate WAL directory that they are writing.  Opening a WAL removes all ``*.tmp`` files."""
 _UINT64 = 2**64 - 1
 _log = Logger()
 
@@ -116,6 +120,7 @@ class Disk:
         self._wal_dir = log.directory
         self._snap_dir = os.path.join(config.data_dir, "member", "snap")
         # A new member that must not start is refused before anything is created.
+        self._check_not_staged()
         entrance = None if log.exists() else _entrance(config, joined)
         if entrance is None:
             log.factory.check_free(files, self._wal_dir)
@@ -160,6 +165,14 @@ class Disk:
         """The log, ready to save."""
         assert self._wal is not None, "not opened"
         return self._wal
+
+    def _check_not_staged(self) -> None:
+        """Refuse to bootstrap an empty member in place of one that is only partly restored."""
+        paths = [os.path.join(self._config.data_dir, STAGING_DIRECTORY)]
+        if not self._log.exists():
+            paths.append(os.path.join(self._wal_dir, STAGING_MARKER))
+        for path in filter(self._files.exists, paths):
+            raise MemberError(f"a restore or import has not finished: run it again, or remove {path}")
 
     def _close_log(self) -> None:
         if self._wal is not None:

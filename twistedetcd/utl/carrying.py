@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
 from hashlib import sha256
 from typing import Any
 
@@ -24,6 +26,7 @@ from twistedetcd.snap.bbolt.writing import measure
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.startup.engines import Replacement, defragmented, engine_of, open_backend
 from twistedetcd.utl.members import check_keeps, new_member
+from twistedetcd.utl.staging import locked
 from twistedetcd.utl.stores import check_there, image_at, snap_directory, store_at
 from twistedetcd.wal.reading import verify, vouched_snapshots
 from twistedetcd.wire import decode_metadata
@@ -124,13 +127,13 @@ def import_member(source: str, data_dir: str, spec: str, progress: Progress) -> 
         progress: See `Progress`.
 
     Raises:
-        MemberError: It is none, or damaged, or something is in the way.
+        MemberError: The source is missing, damaged or in use, or the target is not empty.
         OSError: The disk refused.
     """
     store, wal = os.path.join(source, "member", "snap", "db"), os.path.join(source, "member", "wal")
     check_there(store)
     check_there(wal)
-    with new_member(data_dir) as member:
+    with _etcd_stopped(store), new_member(data_dir) as member:
         snapshot, recovered = _read_log(wal, os.path.dirname(store))
         with image_at(store) as image:
             last = recovered.entries[-1].index if recovered.entries else snapshot.index
@@ -143,6 +146,11 @@ def import_member(source: str, data_dir: str, spec: str, progress: Progress) -> 
                 backend.close()
         entries = [_in_our_form(entry) for entry in recovered.entries]
         member.write_log(decode_metadata(recovered.metadata), recovered.hard_state, snapshot, entries)
+
+
+def _etcd_stopped(store: str) -> AbstractContextManager[None]:
+    """Refuse the database of a running etcd, which locks it exclusively, and keep etcd from opening it."""
+    return locked(store, fcntl.LOCK_SH, f"{store} is in use by a running etcd: stop it first")
 
 
 def _complete_mark(backend: IBackend, index: int, snapshot: Snapshot, entries: Sequence[Entry]) -> None:
@@ -235,7 +243,9 @@ def export(data_dir: str, target: str, progress: Progress) -> int:
     check_there(os.path.dirname(os.path.abspath(target)))
     directory = snap_directory(data_dir)
     aside = f"{target}.part"
-    with store_at(data_dir if engine_of(directory) is not None else os.path.join(directory, "db")) as found:
+    is_etcd = engine_of(directory) is None
+    source = os.path.join(directory, "db") if is_etcd else data_dir
+    with _etcd_stopped(source) if is_etcd else nullcontext(), store_at(source) as found:
         view = found.backend.read()
         try:
             _write_image(view, aside, progress)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from select import select
@@ -17,7 +18,7 @@ from twistedetcd.utl.carrying import OLDEST, convert, defragment, export, import
 from twistedetcd.utl.moving import Access, move
 from twistedetcd.utl.printing import hash_text, status_text
 from twistedetcd.utl.recovering import recover
-from twistedetcd.utl.restoring import Restoration, restore
+from twistedetcd.utl.restoring import Restoration, check_digest, has_digest, restore
 from twistedetcd.utl.status import hash_of, status_of
 from twistedetcd.utl.stores import check_there, store_at
 
@@ -72,8 +73,16 @@ def _version(arguments: Arguments) -> str:
 
 
 def _status(arguments: Arguments) -> str:
-    with store_at(_one(arguments, "snapshot status")) as found:
-        return status_text(status_of(found), arguments.form)
+    path = _one(arguments, "snapshot status")
+    with store_at(path) as found:
+        text = status_text(status_of(found), arguments.form)
+    # A member's own database never has a digest.
+    if os.path.isfile(path) and (has_digest(path) or not os.path.abspath(path).endswith("/member/snap/db")):
+        try:
+            check_digest(path)
+        except MemberError as error:
+            _say(f"Warning: snapshot restore will refuse this file: {error}")
+    return text
 
 
 def _restore(arguments: Arguments) -> str:

@@ -1,9 +1,8 @@
-"""Writes a member's data directory: beside its place first, so that nothing half-made is ever there."""
+"""Writes the backend, WAL and snapshot of a new member."""
 
 from __future__ import annotations
 
 import os
-import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
@@ -20,6 +19,7 @@ from twistedetcd.snap.bbolt.reading import ImageFile
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.snap.install import install
 from twistedetcd.startup.engines import open_backend
+from twistedetcd.utl.staging import staged
 from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import LogOptions
 from twistedetcd.wire import Metadata, encode_metadata
@@ -30,12 +30,13 @@ class NewMember:
     A data directory that is being written.
 
     Args:
-        directory: Where it is meanwhile.
+        directory: The staging directory that will become ``member``.
         wal_directory: Where its log is.
     """
 
     def __init__(self, directory: str, wal_directory: str) -> None:
-        self.snap_directory = os.path.join(directory, "member", "snap")
+        self.directory = directory
+        self.snap_directory = os.path.join(directory, "snap")
         self._wal_directory = wal_directory
         self._files = LocalFiles()
         os.makedirs(self.snap_directory, mode=0o700)
@@ -110,36 +111,8 @@ def new_member(data_dir: str, wal_dir: str = "") -> Iterator[NewMember]:
         MemberError: Something is in its place already.
         OSError: The disk refused.
     """
-    if os.path.exists(data_dir) and (not os.path.isdir(data_dir) or os.listdir(data_dir)):
-        raise MemberError(f'data-dir "{data_dir}" not empty or could not be read')
-    if wal_dir and os.path.exists(wal_dir):
-        raise MemberError(f'wal-dir "{wal_dir}" exists')
-    place = os.path.abspath(data_dir)
-    aside = f"{place}.unfinished"
-    wal_aside = f"{os.path.abspath(wal_dir)}.unfinished" if wal_dir else os.path.join(aside, "member", "wal")
-    leftovers = (aside, wal_aside)
-    _remove(leftovers)
-    try:
-        yield NewMember(aside, wal_aside)
-        _sync(aside)
-        if wal_dir:
-            os.rename(wal_aside, wal_dir)
-            _sync(os.path.dirname(os.path.abspath(wal_dir)), deep=False)
-        os.rename(aside, place)  # over an empty directory, too
-        _sync(os.path.dirname(place), deep=False)
-    finally:
-        _remove(leftovers)
-
-
-def _remove(paths: Sequence[str]) -> None:
-    for path in paths:
-        shutil.rmtree(path, ignore_errors=True)
-
-
-def _sync(directory: str, deep: bool = True) -> None:
-    """Make the names in a directory durable, and those below it."""
-    for path, _, _ in os.walk(directory) if deep else ((directory, (), ()),):
-        LocalFiles().sync_directory(path)
+    with staged(data_dir, wal_dir) as directories:
+        yield NewMember(*directories)
 
 
 def _wait(done: Deferred[None]) -> None:

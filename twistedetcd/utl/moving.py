@@ -45,7 +45,8 @@ from twistedetcd.pb.rpc_pb2 import (
     WatchResponse,
 )
 from twistedetcd.schema import KEY, LEASE, META, SCHEDULED_COMPACT
-from twistedetcd.utl.restoring import Restoration, restore
+from twistedetcd.utl.members import new_member
+from twistedetcd.utl.restoring import Restoration, restore_into
 
 POLL_SECONDS = 0.1
 LOOK_SECONDS = 1.0
@@ -233,20 +234,19 @@ def move(
         MemberError: The etcd cannot be reached or refuses, or something is in the way; it goes on as before.
         OSError: The disk refused.
     """
-    path = f"{os.path.abspath(wanted.data_dir)}.snapshot"
     with _plainly(access.url):
         source = Source(access)
         users, first = source.auth_revision(), source.status().header.revision + 1
         moving = _Moving(source, first, users, may_switch, say)
         try:
-            source.save(path, progress)
-            restore(path, wanted, lambda done: progress((1 + done) / 2), moving.follow)
+            with new_member(wanted.data_dir, wanted.wal_dir) as member:
+                path = os.path.join(member.directory, "download.db")
+                source.save(path, progress)
+                restore_into(member, path, wanted, lambda done: progress((1 + done) / 2), moving.follow)
+                os.remove(path)
         except BaseException:
             moving.give_up()
             raise
-        finally:
-            if os.path.exists(path):
-                os.remove(path)
     return Moved(moving.revision, time.monotonic() - moving.since)
 
 

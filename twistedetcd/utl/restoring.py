@@ -28,7 +28,7 @@ from twistedetcd.schema import (
     TERM,
 )
 from twistedetcd.startup.founding import Entrance, found
-from twistedetcd.utl.members import new_member
+from twistedetcd.utl.members import NewMember, new_member
 from twistedetcd.utl.stores import DIGEST_BYTES, check_there, image_at
 from twistedetcd.wire import Metadata
 
@@ -83,34 +83,50 @@ def restore(
         MemberError: The snapshot cannot be used, the flags do not fit together, or something is in the way.
         OSError: The disk refused.
     """
-    flags = ("name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")
-    given = [f"--{flag}={getattr(wanted, flag.replace('-', '_'))}" for flag in flags]
-    entrance = found(parse(given, {}, open))
+    _membership(wanted)  # Bad flags are reported before any file is touched.
     check_there(path)
     with new_member(wanted.data_dir, wanted.wal_dir) as member:
-        if not wanted.skip_hash_check:
-            check_digest(path)
-        with image_at(path) as image:
-            backend = member.fill(wanted.backend, image, progress)
-        try:
-            then(backend)
-            entries = _founding_entries(entrance)
-            _change(backend, entrance, len(entries), wanted.bump_revision)
-            view = backend.read()
-            version = (view.get(CLUSTER, CLUSTER_VERSION) or b"").decode()
-            view.close()
-        finally:
-            backend.close()
-        voters = tuple(one.id for one in entrance.members)
-        snapshot = Snapshot(
-            len(entries), 1, ConfState(voters), encode_membership(entrance.members, (), version)
-        )
-        member.write_log(
-            Metadata(entrance.ourselves.id, entrance.cluster_id),
-            HardState(1, voters[0], len(entries)),
-            snapshot,
-            entries,
-        )
+        restore_into(member, path, wanted, progress, then)
+
+
+def _membership(wanted: Restoration) -> Entrance:
+    """Return the initial membership that the flags describe, or raise `MemberError` if they conflict."""
+    flags = ("name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")
+    given = [f"--{flag}={getattr(wanted, flag.replace('-', '_'))}" for flag in flags]
+    return found(parse(given, {}, open))
+
+
+def restore_into(
+    member: NewMember, path: str, wanted: Restoration, progress: Progress, then: Callable[[IBackend], None]
+) -> None:
+    """Restore a snapshot into a staged member; the other arguments are those of `restore`."""
+    entrance = _membership(wanted)
+    if not wanted.skip_hash_check:
+        check_digest(path)
+    with image_at(path) as image:
+        backend = member.fill(wanted.backend, image, progress)
+    try:
+        then(backend)
+        entries = _founding_entries(entrance)
+        _change(backend, entrance, len(entries), wanted.bump_revision)
+        view = backend.read()
+        version = (view.get(CLUSTER, CLUSTER_VERSION) or b"").decode()
+        view.close()
+    finally:
+        backend.close()
+    voters = tuple(one.id for one in entrance.members)
+    snapshot = Snapshot(len(entries), 1, ConfState(voters), encode_membership(entrance.members, (), version))
+    member.write_log(
+        Metadata(entrance.ourselves.id, entrance.cluster_id),
+        HardState(1, voters[0], len(entries)),
+        snapshot,
+        entries,
+    )
+
+
+def has_digest(path: str) -> bool:
+    """Return whether a database file ends with a SHA-256 digest, judging by its size."""
+    return os.path.getsize(path) % _SECTOR_BYTES == DIGEST_BYTES
 
 
 def check_digest(path: str) -> None:
@@ -122,7 +138,7 @@ def check_digest(path: str) -> None:
         OSError: The disk refused.
     """
     size = os.path.getsize(path)
-    if size % _SECTOR_BYTES != DIGEST_BYTES:
+    if not has_digest(path):
         with image_at(path):  # or it says what is wrong with the file
             raise MemberError("snapshot missing hash but --skip-hash-check=false")
     digest = sha256()
