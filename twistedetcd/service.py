@@ -99,6 +99,8 @@ class EtcdService(MultiService):
     Attributes:
         ready: Fires when clients can be served; fails with what prevented that after `startService` had
             returned, `StoppedError` included.  A new one for each start.
+        on_waiting: Called before each startup step that can wait indefinitely, with what it waits for:
+            ``"discovery"``, ``"lock"`` or ``"quorum"``.  The member has not opened client or peer ports yet.
     """
 
     _log = Logger()
@@ -144,6 +146,7 @@ class EtcdService(MultiService):
         self._stopping: list[Deferred[Any]] | None = None
         """What else fires once the stop under way is over; ``None`` if there is none."""
         self.ready: Deferred[None] = Deferred()
+        self.on_waiting: Callable[[str], None] = lambda _: None
 
     @property
     def member(self) -> EtcdServer:
@@ -236,6 +239,7 @@ class EtcdService(MultiService):
                 for warning in self._config.warnings[told:]:
                     self._log.warn("{reason}", reason=warning)
             if self._config.discovery_token:
+                self.on_waiting("discovery")
                 dial = registry_dialer(self._config, self._reactor).connect
                 self._config = await register(self._config, dial, self._reactor)
             pages = Pages(self._reactor, TCPNetwork(self._config, self._reactor).endpoint)
@@ -253,6 +257,7 @@ class EtcdService(MultiService):
         if isinstance(started, Deferred):
             return started
         self._log.warn("The data is still in use, the start waits for its end: {reason}", reason=str(started))
+        self.on_waiting("lock")
         self._entering = Deferred.fromCoroutine(self._take_over(entrance))
         return self._entering
 
@@ -326,6 +331,7 @@ class EtcdService(MultiService):
         if IHTTPCarrier.providedBy(transport):
             transport.http = peer_site(member, clock)
         self._ports = ClientPorts(clock, config, assembly, most, measured, self._own_methods, self._own_pages)
+        self.on_waiting("quorum")
         return assembly.start()
 
     def _audit_log(self) -> IO[str] | None:

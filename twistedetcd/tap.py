@@ -19,6 +19,7 @@ import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from importlib import import_module
 from platform import python_implementation
 from typing import Any
@@ -29,16 +30,19 @@ from twisted.internet.error import ReactorNotRunning
 from twisted.logger import ILogObserver, Logger, LogPublisher
 from twisted.python.components import Componentized
 from twisted.python.failure import Failure
+from twisted.python.logfile import LogFile as TwistdLogFile
 from twisted.python.usage import Options as TwistedOptions
 
 from twistedetcd import aliases, gateway
 from twistedetcd.config import Answered, Config, parse
+from twistedetcd.daemon import StartupStatus
 from twistedetcd.errors import ConfigError, MemberError, MemberRemovedError, UsageError
 from twistedetcd.gateway import GatewayConfig, GatewayService, parse_gateway
 from twistedetcd.logfiles import LogFile, parse_rotation
 from twistedetcd.logs import observer
 from twistedetcd.notify import Notifier
 from twistedetcd.service import EtcdService
+from twistedetcd.sockets.listening import check_available
 from twistedetcd.telling import tell
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # malloc.h
@@ -53,6 +57,8 @@ _LOADED = (
     "loaded server configuration, other configuration command line flags and environment variables "
     "will be ignored if provided"
 )
+_STARTUP_WAIT_SECONDS = 2.0
+"""How long ``twistd etcd`` waits for a daemon that depends on other processes before it reports success."""
 _USAGES = {"gateway": gateway.USAGE, "alias": aliases.USAGE}
 """The commands beside the member itself, and what there is to say about each."""
 _log = Logger()
@@ -64,6 +70,7 @@ class Options(TwistedOptions):
     synopsis = "[etcd's flags; --help lists them]"
     config: Config
     gateway: GatewayConfig | None = None
+    has_log_flags = False
 
     def parseOptions(self, options: Sequence[str] | None = None) -> None:
         words = list(options or ())
@@ -77,6 +84,7 @@ class Options(TwistedOptions):
                 raise Answered(aliases.alias(words[1:], sys.argv[0]))
             else:
                 self.config = parse(words, os.environ, _read_file)
+                self.has_log_flags = _has_log_flags(self.config, words)
         except Answered as answer:
             sys.stdout.write(answer.text)
             raise SystemExit(0) from None
@@ -87,6 +95,15 @@ class Options(TwistedOptions):
         except ConfigError as error:
             sys.stderr.write(f"{error}\n")
             raise SystemExit(1) from None
+
+
+def _has_log_flags(config: Config, words: Sequence[str]) -> bool:
+    """Return whether logging was configured; explicitly asking for the default format counts."""
+    return (
+        (config.log_level, config.log_format, config.log_outputs) != ("info", "json", ("default",))
+        or "ETCD_LOG_FORMAT" in os.environ
+        or any(word.startswith(("--log-format", "-log-format")) for word in words)
+    )
 
 
 def _read_file(path: str) -> bytes:
@@ -116,11 +133,16 @@ class OwnProcess(MultiService):
 
     Args:
         own_log: Whether the log is ours to write, as etcd does, or twistd's.
+        twistd: The options of twistd, if it runs the process.
     """
 
-    def __init__(self, own_log: bool) -> None:
+    def __init__(self, own_log: bool, twistd: Any = None) -> None:
         super().__init__()
         self._own_log = own_log
+        self._twistd = twistd
+        self._status = StartupStatus(twistd or {})
+        self._is_ready = False
+        self._stop_reason = "stopped during startup"
         self._manager = Notifier(os.environ, os.getpid())  # before twistd's fork
 
     def log_observer(self) -> ILogObserver:
@@ -152,6 +174,8 @@ class OwnProcess(MultiService):
             # The reactor takes over from this handler only.  A shell that starts a process in the background
             # for a script has the signal ignored.
             signal.signal(signal.SIGINT, signal.default_int_handler)
+        if not self._is_ready:
+            self._status.postpone()
 
     def stopService(self) -> Deferred[Any]:
         self._manager.tell("STOPPING=1")
@@ -160,6 +184,7 @@ class OwnProcess(MultiService):
         Service.stopService(self)
         stopping = [maybeDeferred(service.stopService) for service in reversed(list(self))]
         stopped = DeferredList([one.addErrback(self.not_stopped) for one in stopping])
+        stopped.addCallback(lambda _: self._status.fail(self._stop_reason))
         return stopped.addCallback(lambda _: self._manager.end())
 
     def settled(self) -> None:
@@ -169,6 +194,8 @@ class OwnProcess(MultiService):
         PyPy's collector looks at old objects seldom, and cannot be told.
         """
         self._manager.tell("READY=1")
+        self._is_ready = True
+        self._status.succeed()
         gc.collect()
         if hasattr(gc, "freeze"):
             gc.freeze()
@@ -189,19 +216,44 @@ class MemberProcess(OwnProcess):
     Args:
         config: The member's.
         own_log: As for `OwnProcess`.
+        twistd: As for `OwnProcess`.
     """
 
-    def __init__(self, config: Config, own_log: bool) -> None:
-        super().__init__(own_log)
+    def __init__(self, config: Config, own_log: bool, twistd: Any = None) -> None:
+        super().__init__(own_log, twistd)
         self._config = config
-        self._etcd = EtcdService(config, on_fatal=lambda _: end_failed())
+        self._etcd = EtcdService(config, on_fatal=self._failed)
+        self._etcd.on_waiting = self._waiting
         self._etcd.setServiceParent(self)
         # on_fatal has reported a failure to start.
         self._etcd.ready.addCallbacks(lambda _: self.settled(), lambda _: None)
 
     def log_observer(self) -> ILogObserver:
         """The log that the configuration describes."""
-        return _observer(self._config)
+        return _observer(self._config, _twistd_log_path(self._twistd))
+
+    def _failed(self, failure: Failure) -> None:
+        self._stop_reason = failure.getErrorMessage()
+        end_failed()
+
+    def _waiting(self, awaited: str) -> None:
+        """Fail now if a port is unusable, and limit how long the ``twistd`` command waits."""
+        from twisted.internet import reactor
+
+        config = self._config
+        if awaited != "lock":  # The process that holds the lock probably holds the ports too.
+            # Client ports are opened only once there is a quorum, which may be much later.
+            groups = [(config.client_addresses, config.socket_reuse_port), (config.http_addresses, False)]
+            if config.peer_transport == "tcp":
+                groups.append((config.peer_addresses, False))
+            check_available(groups)
+        if self._twistd and not self._twistd["nodaemon"]:
+            clock: Any = reactor
+            clock.callWhenRunning(clock.callLater, _STARTUP_WAIT_SECONDS, self._still_waiting)
+
+    def _still_waiting(self) -> None:
+        if self.running:
+            self._status.succeed()
 
     def startService(self) -> None:
         if self._config.config_file:
@@ -229,24 +281,49 @@ class GatewayProcess(OwnProcess):
     Args:
         config: What the command was told.
         own_log: As for `OwnProcess`.
+        twistd: As for `OwnProcess`.
     """
 
-    def __init__(self, config: GatewayConfig, own_log: bool) -> None:
+    def __init__(self, config: GatewayConfig, own_log: bool, twistd: Any = None) -> None:
         from twisted.internet import reactor
 
-        super().__init__(own_log)
+        super().__init__(own_log, twistd)
         GatewayService(config, reactor, end_failed, on_ready=self.settled).setServiceParent(self)
 
 
-def _observer(config: Config) -> ILogObserver:
-    """The log that the configuration describes."""
+def _twistd_log_path(twistd: Any) -> str | None:
+    """Return the file that twistd would log to, ``-`` for stdout, or ``None`` if it has none."""
+    if not twistd:
+        return None
+    return twistd["logfile"] or (None if twistd["nodaemon"] else "twistd.log")
+
+
+def _open_twistd_log(path: str) -> Any:
+    """Open twistd's log file, rotated as twistd does it: by size and on SIGUSR1."""
+    from twisted.internet import reactor
+
+    if path == "-":
+        return sys.stdout
+    running: Any = reactor
+    file = TwistdLogFile.fromFullPath(path)
+    signal.signal(signal.SIGUSR1, lambda *_: running.callFromThread(file.rotate))
+    return file
+
+
+def _observer(config: Config, twistd_log: str | None) -> ILogObserver:
+    """Open the configured log outputs; ``twistd_log``, if given, replaces the standard streams."""
     rotation = parse_rotation(config.log_rotation_config_json) if config.enable_log_rotation else None
     # The manager of a service hands to the journal what it says on stderr.
     streams = dict.fromkeys(("default", "stderr", "systemd/journal"), sys.stderr) | {"stdout": sys.stdout}
     outs: list[Any] = []
-    for name in dict.fromkeys(config.log_outputs):
+    names = [twistd_log if twistd_log and name in streams else name for name in config.log_outputs]
+    for name in dict.fromkeys(names):
         try:
-            outs.append(streams.get(name) or LogFile(name, rotation))
+            if name not in config.log_outputs:
+                outs.append(_open_twistd_log(name))
+            else:
+                # Rotation reopens the file, and twistd may change the working directory before that.
+                outs.append(streams.get(name) or LogFile(os.path.abspath(name), rotation))
         except OSError as error:
             sys.stderr.write(f"--log-outputs: cannot open {name}: {error.strerror}\n")
             raise SystemExit(1) from None
@@ -363,11 +440,18 @@ def _exit_failed() -> None:
 def makeService(options: Options) -> IService:
     """Make the service that ``twistd etcd`` runs; opens nothing."""
     twistd: Any = options.parent
-    in_foreground = twistd is None or bool(twistd["nodaemon"])
-    own_log = in_foreground and not (twistd and twistd["logfile"])
+    path = _twistd_log_path(twistd)
+    own_log = path is None
     if options.gateway is not None:
-        return GatewayProcess(options.gateway, own_log)
-    return MemberProcess(options.config, own_log)
+        return GatewayProcess(options.gateway, own_log, twistd)
+    config = options.config
+    if options.has_log_flags and twistd:
+        if twistd.get("logger") or (twistd.get("syslog") and not own_log):
+            warning = "--log-level, --log-format and --log-outputs are ignored with --logger or --syslog"
+            config = replace(config, warnings=(*config.warnings, warning))
+        else:
+            own_log = path != "-" or bool(twistd["nodaemon"])  # twistd refuses stdout for a daemon
+    return MemberProcess(config, own_log, twistd)
 
 
 def main() -> None:

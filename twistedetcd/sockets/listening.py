@@ -7,6 +7,7 @@ import os
 import socket
 import stat
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from typing import Any
 
 from twisted.internet.error import CannotListenError
@@ -20,6 +21,7 @@ from twistedetcd.protocols.tls import ServerTLS, TLSFileError, TLSOptions
 SOCKET_MODE = 0o755
 """File mode of Unix sockets: only the owner may connect, as with etcd under the usual umask."""
 
+_NO_IPV6 = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
 _OF_THE_OTHER_FAMILY = {"0.0.0.0": "::", "::": "0.0.0.0"}
 
 
@@ -109,6 +111,46 @@ def listen(
     return ports
 
 
+def check_available(groups: Sequence[tuple[Sequence[Address], bool]]) -> None:
+    """
+    Check that several calls of `listen` could all succeed now, without leaving a socket open.
+
+    Args:
+        groups: The ``addresses`` and ``is_shared`` arguments of each call.
+
+    Raises:
+        MemberError: An address is in use, given twice, not local, or not permitted.
+    """
+    with ExitStack() as held:
+        for addresses, is_shared in groups:
+            for address in addresses:
+                try:
+                    _hold(held, address, addresses, is_shared)
+                except OSError as error:
+                    where = address.path or f"{address.host}:{address.port}"
+                    raise MemberError(f"cannot listen on {where}: {error.strerror or error}") from error
+
+
+def _hold(held: ExitStack, address: Address, addresses: Sequence[Address], is_shared: bool) -> None:
+    """Occupy an address until ``held`` is closed."""
+    host, port, _ = address
+    if address.path:
+        _clear(host)
+        held.enter_context(socket.create_server(host, family=socket.AF_UNIX))
+        if not host.startswith("\0"):
+            held.callback(os.unlink, host)
+        return
+    for interface in _interfaces(host, port, addresses):
+        # Unlike bind, getaddrinfo keeps the zone of a link-local IPv6 address.
+        family = socket.AF_INET6 if ":" in interface else socket.AF_INET
+        place = socket.getaddrinfo(interface, port, family)[0][4] if "%" in interface else (interface, port)
+        try:
+            held.enter_context(socket.create_server(place, family=family, reuse_port=is_shared))
+        except OSError as error:
+            if interface != "::" or error.errno not in _NO_IPV6:
+                raise
+
+
 def _clear(path: str) -> None:
     """Remove a stale Unix socket left by a killed process."""
     try:
@@ -161,7 +203,7 @@ def _listen_by_ipv6(
     try:
         listening = socket.create_server(("::", port), family=socket.AF_INET6, backlog=backlog)
     except OSError as error:
-        if error.errno in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
+        if error.errno in _NO_IPV6:
             return []
         raise
     with listening:  # the reactor duplicates the file descriptor

@@ -1,0 +1,57 @@
+"""The exit status and the log of ``twistd etcd`` as a daemon."""
+
+import json
+import os
+import signal
+import socket
+
+from tests.interop.servers import free_ports, if_long, script
+from tests.interop.test_process import END_SECONDS_MAX, ProcessCase
+
+
+class DaemonTests(ProcessCase):
+    """The foreground command reports every failure that does not depend on a quorum."""
+
+    def setUp(self):
+        self.status = None
+        self.server = self.make(script("twistd"), "etcd")
+        self.addCleanup(self.kill)
+
+    def kill(self):
+        if self.status == 0:
+            os.kill(int((self.server.directory / "twistd.pid").read_text()), signal.SIGKILL)
+
+    def launch(self, *flags):
+        self.status = self.server.run(*flags).wait(END_SECONDS_MAX)
+        return self.status
+
+    def without_quorum(self):
+        """Return flags for a new two-member cluster whose other member never starts."""
+        own, other = (f"http://127.0.0.1:{port}" for port in free_ports(2))
+        return "--name=a", f"--initial-advertise-peer-urls={own}", f"--initial-cluster=a={own},b={other}"
+
+    def assert_port_reported(self, *flags):
+        with socket.create_server(("127.0.0.1", self.server.port)):
+            self.assertEqual(1, self.launch(*flags))
+        self.assertIn(f"cannot listen on {self.server.endpoint}", self.server.log.read_text())
+
+    @if_long
+    def test_port_in_use(self):
+        """A single member reports that its client port is taken."""
+        self.assert_port_reported()
+
+    def test_port_in_use_without_quorum(self):
+        """So does a member that contacts its peers first and would then wait for a quorum."""
+        self.assert_port_reported(*self.without_quorum())
+
+    @if_long
+    def test_waiting_is_success(self):
+        """The command returns without a quorum, so a script can start members one after another."""
+        self.assertEqual(0, self.launch(*self.without_quorum()))
+
+    def test_log_flags(self):
+        """Log flags apply, and twistd's log file replaces the standard streams."""
+        self.assertEqual(0, self.launch("--log-outputs=mine.log,stderr,stdout"))
+        for name in ("mine.log", "twistd.log"):
+            lines = (self.server.directory / name).read_text().splitlines()
+            self.assertEqual(1, sum("starting an etcd server" in json.loads(line)["msg"] for line in lines))

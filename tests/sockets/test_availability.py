@@ -1,0 +1,33 @@
+"""Checking addresses before listening on them."""
+
+import os
+import socket
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twistedetcd.config import address
+from twistedetcd.errors import MemberError
+from twistedetcd.sockets.listening import check_available
+
+
+class AvailabilityTests(SynchronousTestCase):
+    """The check fails where listening would, and leaves nothing behind."""
+
+    def test_tcp(self):
+        """A port is unavailable if it is taken and not shared, or needed twice."""
+        with socket.create_server(("127.0.0.1", 0), reuse_port=True) as taken:
+            addresses = [address(f"http://localhost:{taken.getsockname()[1]}")]
+            self.assertRaises(MemberError, check_available, [(addresses, False)])
+            check_available([(addresses, True)])
+        self.assertRaises(MemberError, check_available, [(addresses, False)] * 2)
+        check_available([(addresses, False)])
+
+    def test_unix(self):
+        """A socket in use is refused and kept; a stale one is removed."""
+        addresses = [address("unix://availability:1")]
+        path = addresses[0].host
+        with socket.create_server(path, family=socket.AF_UNIX):
+            self.assertRaises(MemberError, check_available, [(addresses, False)])
+        self.assertTrue(os.path.exists(path))
+        check_available([(addresses, False)])
+        self.assertFalse(os.path.exists(path))

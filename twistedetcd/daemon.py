@@ -1,0 +1,45 @@
+"""Reports the outcome of a daemon's startup to the ``twistd`` command that waits in the foreground."""
+
+from __future__ import annotations
+
+from collections.abc import MutableMapping
+from contextlib import suppress
+from typing import Any
+
+_REPORT_BYTES_MAX = 100  # twistd reads no more
+
+
+class StartupStatus:
+    """
+    The exit status of the foreground command.  Only the first report counts.
+
+    twistd reports success before the reactor runs, but a new member opens its files and ports only after
+    contacting its peers.  Twisted has no public way to delay the report, so this class takes the pipe out
+    of twistd's options.  If it is not there, as with ``--nodaemon``, reports do nothing.
+
+    Args:
+        twistd: The options of twistd.
+    """
+
+    def __init__(self, twistd: MutableMapping[str, Any]) -> None:
+        self._twistd = twistd
+        self._pipe: int | None = None
+
+    def postpone(self) -> None:
+        """Take over reporting from twistd.  Call this after the fork, from ``startService``."""
+        self._pipe = self._twistd.pop("statusPipe", None)
+
+    def succeed(self) -> None:
+        """Make the command exit with status 0."""
+        self._report(b"0")
+
+    def fail(self, reason: str) -> None:
+        """Make the command print the beginning of ``reason`` and exit with status 1."""
+        self._report(b"1 " + reason.encode("ascii", "backslashreplace"))
+
+    def _report(self, report: bytes) -> None:
+        descriptor, self._pipe = self._pipe, None
+        if descriptor is not None:
+            # The command may have been interrupted, which does not concern the daemon.
+            with suppress(BrokenPipeError), open(descriptor, "wb") as pipe:
+                pipe.write(report[:_REPORT_BYTES_MAX])
