@@ -1,0 +1,59 @@
+"""The hand-written WAL record decoder, compared with the protobuf library."""
+
+from itertools import product
+from random import Random
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.wal.test_record import scan
+from twistedetcd.checksum import crc32c
+from twistedetcd.errors import WALCorruptError
+from twistedetcd.pb.record_pb2 import Record
+from twistedetcd.testing.encodings import NUMBERS, SIZES, variants
+from twistedetcd.wal.record import CRC, ENTRY, METADATA, SNAPSHOT, STATE, encode_head, encode_records
+
+
+def frame(record):
+    padding = -len(record) % 8
+    return len(record).to_bytes(7, "little") + bytes([padding and 0x80 | padding]) + record + bytes(padding)
+
+
+class RecordPropertyTests(SynchronousTestCase):
+    """
+    Canonical records always decode.  Any other encoding is refused, or read as protobuf reads it.
+
+    Refusing is correct because neither etcd nor this project writes such records.
+    """
+
+    def compare(self, random, before, record, count):
+        """Scan encodings of ``record`` that follow the frames ``before``."""
+        preceding, _ = scan(before)
+        canonical = record.SerializeToString()
+        for number, encoded in enumerate(filter(None, variants(random, record, count))):
+            label = f"variant {number} of {len(record.data)} bytes: {encoded[:40].hex()}"
+            try:
+                found, scanner = scan(before + frame(encoded), last=False)
+            except WALCorruptError:
+                self.assertFalse(encoded == canonical, label)
+                continue
+            expected = Record.FromString(encoded)
+            self.assertTrue(found == [*preceding, (expected.type, expected.data)], label)
+            self.assertEqual(expected.crc, scanner.crc, label)
+
+    def test_sizes(self):
+        """At each length boundary, on the general path and on the fast path for entries of equal size."""
+        random = Random(1)
+        for size, kind in product(SIZES, (ENTRY, METADATA, STATE, SNAPSHOT)):
+            data = random.randbytes(size)
+            before, crc = encode_head(random.getrandbits(32), b"", [(kind, data)])
+            record = Record(type=kind, crc=crc32c(data, crc), data=data)
+            self.assertTrue(frame(record.SerializeToString()) == encode_records(crc, kind, [data])[0], size)
+            self.compare(random, before, record, 40 if size < 1 << 16 else 4 * (kind == ENTRY))
+
+    def test_checksums(self):
+        """At each checksum boundary, with empty and with absent data."""
+        random = Random(2)
+        checksums = [2**32 - 1, *(number for number in NUMBERS if number < 2**32)]
+        for crc, kind, data in product(checksums, (CRC, ENTRY), (None, b"")):
+            before, _ = encode_head(crc, b"", [(ENTRY, b"")])
+            self.compare(random, before, Record(type=kind, crc=crc, data=data), 40)
