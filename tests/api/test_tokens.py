@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import hmac
 import os
+from base64 import urlsafe_b64decode
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -139,6 +141,50 @@ class SignedTests(TokenCase):
                 self.assertEqual(caller, reader.caller(token), method)
                 self.assertRaises(VerifyOnlyError, reader.log_in, "root")
 
+    def test_any_secret(self):
+        """Any file is an HMAC secret, byte for byte, even one that looks like an asymmetric key."""
+        secrets = [Path(path).read_bytes() for path in _pem(_RSA, self.path)]
+        secrets += [
+            _RSA.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo),
+            _RSA.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH),
+            b'{"kty":"oct","k":"eA"}',
+            b"\n",
+        ]
+        for secret in secrets:
+            Path(self.path).write_bytes(secret)
+            for bits in (256, 384, 512):
+                tokens = self.tokens(f"HS{bits}", self.path)
+                token = self.log_in(tokens)
+                signed, _, signature = token.encode().rpartition(b".")
+                self.assertEqual(
+                    hmac.digest(secret, signed, f"sha{bits}"), urlsafe_b64decode(signature + b"==")
+                )
+                self.assertEqual("root", tokens.caller(token).name)
+
+    def test_algorithm_is_pinned(self):
+        """A token is rejected if it was signed with the configured key file but another algorithm."""
+        private, public = self.key("RS256")
+        kinds = [self.tokens(method, private) for method in ("RS256", "PS256", "HS256", "HS512")]
+        kinds.append(self.tokens("HS256", public))
+        for signer in kinds:
+            token = self.log_in(signer)
+            self.assertEqual([signer], [verifier for verifier in kinds if verifier.caller(token)])
+
+    def test_pem_forms(self):
+        """PKCS #1 and #8 keys are accepted under any label, with surrounding text and either line ending."""
+        private, public = self.key("RS256")
+        Path(public).write_bytes(_RSA.public_key().public_bytes(Encoding.PEM, PublicFormat.PKCS1))
+        for form in (PrivateFormat.PKCS8, PrivateFormat.TraditionalOpenSSL):
+            pem = _RSA.private_bytes(Encoding.PEM, form, NoEncryption()).replace(b"PRIVATE KEY", b"KEY")
+            Path(private).write_bytes(b"Bag Attributes\n" + pem.replace(b"\n", b"\r\n"))
+            tokens = self.tokens("RS256", private, public)
+            self.assertEqual("root", tokens.caller(self.log_in(tokens)).name)
+
+    def test_trial_token(self):
+        """A key that loads but cannot sign is refused at startup: 1024 bits are too few for PS512."""
+        private, _ = _pem(rsa.generate_private_key(65537, 1024), self.path)
+        self.assertIn(private, str(self.assertRaises(MemberError, self.tokens, "PS512", private)))
+
     def test_time(self) -> None:
         """It is valid from then on, and until then, by the wall clock."""
         private, _ = self.key("ES256")
@@ -170,6 +216,7 @@ class SignedTests(TokenCase):
             good | {"username": 1},
             good | {"revision": "3"},
             good | {"revision": True},
+            good | {"revision": float("inf")},
             good | {"exp": "soon"},
         ):
             self.assertIsNone(tokens.caller(jwt.encode(bad, secret, "HS256")), bad)

@@ -10,21 +10,14 @@ from __future__ import annotations
 import os
 import secrets
 import string
-import warnings
 from collections.abc import Callable
-from dataclasses import dataclass
-from functools import partial
 from math import inf
-from typing import Any
 
-import jwt
-from cryptography import x509
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
+from twistedetcd.api.jwtkeys import Keys, read_keys
 from twistedetcd.apply import request as kinds
 from twistedetcd.auth.store import Caller
 from twistedetcd.config.tokens import SignedTokenOptions
@@ -114,20 +107,6 @@ class SimpleTokens:
         return answer.done
 
 
-@dataclass(frozen=True, slots=True)
-class _Keys:
-    """What a kind of signature needs; ``signs`` is ``None`` if only the public key is here."""
-
-    signs: Any
-    checks: Any
-
-
-_CHECKED: Any = {"verify_signature": True} | dict.fromkeys(
-    ("verify_exp", "verify_nbf", "verify_aud", "verify_iat", "verify_iss", "verify_sub", "verify_jti"), False
-)
-"""What the library checks: times are judged by the clock that is given, and etcd knows no other claims."""
-
-
 class SignedTokens:
     """
     JSON Web Tokens with the claims ``username``, ``revision`` and ``exp``.
@@ -160,7 +139,7 @@ class SignedTokens:
     def _look(self) -> list[tuple[int, int, int] | None]:
         return [_stamp(path) for path in (self._options.private_key_file, self._options.public_key_file)]
 
-    def _current_keys(self) -> _Keys:
+    def _current_keys(self) -> Keys:
         """The keys in the files; ones that cannot be used leave in use what was read before."""
         now = self._member.clock.seconds()
         if now - self._looked_at >= 1:
@@ -191,22 +170,18 @@ class SignedTokens:
         caller, expires = known
         return caller if self._wall() < expires else None
 
-    def _read(self, token: str, keys: _Keys) -> tuple[Caller, float] | None:
+    def _read(self, token: str, keys: Keys) -> tuple[Caller, float] | None:
         try:
-            with warnings.catch_warnings(action="ignore"):  # whoever has a short key gave it to etcd, too
-                claims = jwt.decode(
-                    token,
-                    keys.checks,
-                    algorithms=[self._options.method],
-                    options=_CHECKED,
-                )
-        except jwt.PyJWTError as error:
-            self._log.debug("A token is refused: {reason}", reason=type(error).__name__)
+            claims = keys.verify(token)
+        except ValueError as error:
+            self._log.debug("A token is refused: {reason}", reason=str(error))
             return None
         name, revision = claims.get("username"), claims.get("revision", "")
         begins, expires = claims.get("nbf", 0), claims.get("exp", inf)
         numbers = (revision, begins, expires)
         if not isinstance(name, str) or any(type(number) not in (int, float) for number in numbers):
+            return None
+        if not -inf < revision < inf:
             return None
         return None if self._wall() < begins else (Caller(name, int(revision)), expires)
 
@@ -218,15 +193,14 @@ class SignedTokens:
             VerifyOnlyError: Tokens are signed elsewhere.
         """
         member, keys = self._member, self._current_keys()
-        if keys.signs is None:
+        if not keys.can_sign:
             raise VerifyOnlyError
         claims = {
             "username": name,
             "revision": member.auth.revision,
             "exp": int(self._wall() + self._options.ttl_seconds),
         }
-        with warnings.catch_warnings(action="ignore"):
-            token = jwt.encode(claims, keys.signs, algorithm=self._options.method)
+        token = keys.sign(claims)
         header = member.header.field(member.store.revision, member.applied_term)
         return succeed(header + AuthenticateResponse(token=token).SerializeToString())
 
@@ -238,81 +212,3 @@ def _stamp(path: str) -> tuple[int, int, int] | None:
     except OSError:  # reading it will tell
         return None
     return found.st_ctime_ns, found.st_size, found.st_ino
-
-
-def read_keys(options: SignedTokenOptions) -> _Keys:
-    """
-    Read the keys.
-
-    Raises:
-        MemberError: One is missing, cannot be read, or is of another kind than the method; the text names it.
-    """
-    private, public = options.private_key_file, options.public_key_file
-    if options.method.startswith("HS"):
-        if not private:
-            raise MemberError(f"--auth-token: {options.method} needs priv-key, the file with its secret")
-        secret = _read(private)
-        if not secret:
-            raise MemberError(f"--auth-token: {private} is empty, and is to hold a secret")
-        return _Keys(secret, secret)
-    if not private and not public:
-        raise MemberError(f"--auth-token: {options.method} needs priv-key or pub-key")
-    signs: Any = _loaded(private, partial(load_pem_private_key, password=None), options) if private else None
-    checks: Any = _loaded(public, _public_key, options) if public else None
-    if signs is not None and checks is not None and signs.public_key() != checks:
-        raise MemberError(f"--auth-token: the keys in {private} and {public} do not belong together")
-    keys = _Keys(signs, signs.public_key() if checks is None else checks)
-    _try(keys, options)
-    return keys
-
-
-def _try(keys: _Keys, options: SignedTokenOptions) -> None:
-    """
-    Sign something, or check what nobody has signed: the library knows best what suits a method.
-
-    Raises:
-        MemberError: The keys do not suit it, such as one on another curve.
-    """
-    path = options.private_key_file or options.public_key_file
-    try:
-        with warnings.catch_warnings(action="ignore"):
-            if keys.signs is not None:
-                jwt.encode({}, keys.signs, algorithm=options.method)
-            else:
-                jwt.get_algorithm_by_name(options.method).prepare_key(keys.checks)
-    except (jwt.PyJWTError, ValueError, TypeError) as error:
-        raise MemberError(
-            f"--auth-token: the key in {path} is not one for {options.method}: {error}"
-        ) from error
-
-
-def _read(path: str) -> bytes:
-    try:
-        with open(path, "rb") as file:
-            return file.read()
-    except OSError as error:
-        raise MemberError(f"--auth-token: {error}") from error
-
-
-_KINDS: dict[str, tuple[type, ...]] = {
-    "RS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),
-    "PS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),
-    "ES": (ec.EllipticCurvePrivateKey, ec.EllipticCurvePublicKey),
-    "Ed": (ed25519.Ed25519PrivateKey, ed25519.Ed25519PublicKey),
-}
-
-
-def _loaded(path: str, load: Callable[[bytes], Any], options: SignedTokenOptions) -> Any:
-    try:
-        key = load(_read(path))
-    except (ValueError, TypeError) as error:
-        raise MemberError(f"--auth-token: {path} holds no such key as PEM: {error}") from error
-    if not isinstance(key, _KINDS[options.method[:2]]):
-        raise MemberError(f"--auth-token: the key in {path} is not one for {options.method}")
-    return key
-
-
-def _public_key(data: bytes) -> Any:
-    if b"BEGIN CERTIFICATE" in data:
-        return x509.load_pem_x509_certificate(data).public_key()
-    return load_pem_public_key(data)

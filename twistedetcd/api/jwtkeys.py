@@ -1,0 +1,157 @@
+"""Loads the keys named by ``--auth-token``, and signs and verifies JSON Web Tokens with them."""
+
+from __future__ import annotations
+
+import json
+import re
+import warnings
+from base64 import b64decode
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.serialization import load_der_private_key, load_der_public_key
+from jwt import PyJWS, PyJWTError, get_algorithm_by_name
+from jwt.algorithms import HMACAlgorithm
+
+from twistedetcd.config.tokens import SignedTokenOptions
+from twistedetcd.errors import MemberError
+
+_PEM_BODY = re.compile(rb"-----BEGIN [^\n]*?-----(.*?)-----END ", re.DOTALL)
+_PRIVATE_LOADERS = (partial(load_der_private_key, password=None),)
+_PUBLIC_LOADERS = (load_der_public_key, lambda der: x509.load_der_x509_certificate(der).public_key())
+_KEY_TYPES: dict[str, tuple[type, ...]] = {
+    "RS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),
+    "PS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),
+    "ES": (ec.EllipticCurvePrivateKey, ec.EllipticCurvePublicKey),
+    "Ed": (ed25519.Ed25519PrivateKey, ed25519.Ed25519PublicKey),
+}
+
+
+class _AnySecretHMAC(HMACAlgorithm):
+    """
+    HMAC that accepts any bytes as its secret, as etcd does.
+
+    PyJWT rejects secrets that look like PEM, DER, SSH or JWK keys, to protect verifiers that accept both
+    symmetric and asymmetric algorithms.  `Keys` accepts exactly one algorithm.
+    """
+
+    def prepare_key(self, key: str | bytes) -> bytes:
+        return key.encode() if isinstance(key, str) else key
+
+
+class Keys:
+    """
+    The keys of one signing algorithm.
+
+    Args:
+        method: The algorithm.  Tokens that name any other are rejected.
+        signing: The private key or the secret; ``None`` if tokens are signed elsewhere.
+        verifying: The public key or the secret.
+
+    Attributes:
+        can_sign: Whether there is a signing key.
+    """
+
+    def __init__(self, method: str, signing: Any, verifying: Any) -> None:
+        self._method = method
+        self._signing = signing
+        self._verifying = verifying
+        self.can_sign = signing is not None
+        algorithm = get_algorithm_by_name(method)
+        if isinstance(algorithm, HMACAlgorithm):
+            algorithm = _AnySecretHMAC(algorithm.hash_alg)
+        algorithm.prepare_key(verifying)  # raises if the key does not suit the algorithm
+        self._jws = PyJWS(algorithms=[])
+        self._jws.register_algorithm(method, algorithm)
+
+    def sign(self, claims: Mapping[str, Any]) -> str:
+        """Return a token with these claims."""
+        payload = json.dumps(claims, separators=(",", ":")).encode()
+        with warnings.catch_warnings(action="ignore"):  # PyJWT warns of short keys, which etcd accepts
+            return self._jws.encode(payload, self._signing, self._method)
+
+    def verify(self, token: str) -> dict[str, Any]:
+        """
+        Verify the signature of a token and return its claims, which the caller must validate.
+
+        Raises:
+            ValueError: The token is malformed or its signature is wrong.  The message does not quote it.
+        """
+        try:
+            with warnings.catch_warnings(action="ignore"):
+                claims = json.loads(self._jws.decode(token, self._verifying, [self._method]))
+        except (PyJWTError, ValueError, RecursionError) as error:
+            raise ValueError(type(error).__name__) from error
+        if not isinstance(claims, dict):
+            raise ValueError("the claims are not a JSON object")
+        return claims
+
+
+def read_keys(options: SignedTokenOptions) -> Keys:
+    """
+    Read the keys and, if there is a signing key, sign and verify a trial token.
+
+    Raises:
+        MemberError: A key is missing, unreadable or unsuitable for the method; the message names its file.
+    """
+    method = options.method
+    if method.startswith("HS"):
+        signing = verifying = _read_secret(options)
+    else:
+        signing, verifying = _read_pair(options)
+    try:
+        keys = Keys(method, signing, verifying)
+        if keys.can_sign:
+            keys.verify(keys.sign({}))
+    except (PyJWTError, ValueError, TypeError) as error:
+        path = options.private_key_file or options.public_key_file
+        raise MemberError(f"--auth-token: the key in {path} is not one for {method}: {error}") from error
+    return keys
+
+
+def _read_secret(options: SignedTokenOptions) -> bytes:
+    if not options.private_key_file:
+        raise MemberError(f"--auth-token: {options.method} needs priv-key, the file with its secret")
+    secret = _read(options.private_key_file)
+    if not secret:
+        raise MemberError(f"--auth-token: the secret file {options.private_key_file} is empty")
+    return secret
+
+
+def _read_pair(options: SignedTokenOptions) -> tuple[Any, Any]:
+    private, public = options.private_key_file, options.public_key_file
+    if not private and not public:
+        raise MemberError(f"--auth-token: {options.method} needs priv-key or pub-key")
+    signing: Any = _read_pem(private, _PRIVATE_LOADERS, options.method) if private else None
+    verifying = _read_pem(public, _PUBLIC_LOADERS, options.method) if public else signing.public_key()
+    if signing is not None and signing.public_key() != verifying:
+        raise MemberError(f"--auth-token: the keys in {private} and {public} do not belong together")
+    return signing, verifying
+
+
+def _read_pem(path: str, loaders: Sequence[Callable[[bytes], Any]], method: str) -> Any:
+    """Return the first key in a PEM file.  As in etcd, the labels of its blocks are ignored."""
+    reason = "no PEM block found"
+    for body in _PEM_BODY.findall(_read(path)):
+        for load in loaders:
+            try:
+                key = load(b64decode(b"".join(line for line in body.splitlines() if b":" not in line)))
+            except (ValueError, TypeError, UnsupportedAlgorithm) as error:
+                reason = str(error)
+                continue
+            if not isinstance(key, _KEY_TYPES[method[:2]]):
+                raise MemberError(f"--auth-token: the key in {path} is not one for {method}")
+            return key
+    raise MemberError(f"--auth-token: {path} holds no such key as PEM: {reason}")
+
+
+def _read(path: str) -> bytes:
+    try:
+        with open(path, "rb") as file:
+            return file.read()
+    except OSError as error:
+        raise MemberError(f"--auth-token: {error}") from error
