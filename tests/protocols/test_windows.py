@@ -215,8 +215,8 @@ class SendingWindowTests(Case):
         self.open(1)
         self.assert_reset(1, ErrorCode.PROTOCOL_ERROR, window(1, 0))
 
-    def test_first_come(self) -> None:
-        """The connection's window goes to the stream that has waited longest."""
+    def test_round_robin(self) -> None:
+        """The connection's window goes to the stream that has waited longest since its last frame."""
         for stream in (1, 3):
             self.server.send_data(self.open(stream), bytes(50_000))
         self.body()
@@ -224,7 +224,7 @@ class SendingWindowTests(Case):
         self.say(window(0, 12_000))
         self.assertEqual([(3, 12_000)], self.body())
         self.say(window(0, 25_000))
-        self.assertEqual([(3, 16_384), (3, 6_081), (1, 2_535)], self.body())
+        self.assertEqual([(1, 10_000), (3, 15_000)], self.body())
 
     def test_a_turn_has_its_share(self) -> None:
         """However wide the windows are, a turn sends so much of large bodies and the next one goes on."""
@@ -271,3 +271,24 @@ class SendingWindowTests(Case):
         self.out()
         self.assertEqual([("WRITABLE", 1, None)], self.say(window(1, 20_000)))
         self.assertEqual(20_000, sum(size for _, size in self.body()))
+
+
+class FairnessTests(Case):
+    """A small message does not wait for the large responses of other streams."""
+
+    def test_small_message_overtakes(self):
+        """At most one frame of each response precedes it, whether the window or the turn is the limit."""
+        for increment in (1, 1 << 29):
+            for size in (TURN_BYTES_MAX // 2, 2 * TURN_BYTES_MAX):
+                self.setUp()
+                self.say(setting((4, 1 << 24)), window(0, increment))
+                watch, *ranges = [self.open(number) for number in range(1, 23, 2)]
+                for stream in ranges:
+                    self.server.respond_in_parts(stream, OK, bytes(size))
+                self.server.send_data(watch, b"event")
+                self.assertLess(sum(len(one.payload) for one in self.out()), 2 * TURN_BYTES_MAX)
+                order = []
+                while watch.id not in order:
+                    self.say(window(0, FRAME_BYTES_MAX))
+                    order += [one.stream for one in self.out() if one.kind == DATA]
+                self.assertLessEqual(order.index(watch.id), len(ranges))

@@ -8,6 +8,7 @@ still be read, since its WINDOW_UPDATE is what lets the rest go.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Any
 
@@ -61,7 +62,7 @@ class Sender:
         """Whether new streams are refused."""
         self.answered = False
         """Whether HEADERS or DATA went out since this was set to false."""
-        self._ready: dict[int, Any] = {}  # streams that wait for the connection only, in order
+        self._ready: OrderedDict[int, Any] = OrderedDict()  # streams that wait for the connection only
         self.send_window = DEFAULT_WINDOW
         self.waiting_bytes = 0
         """Response bytes that wait for a window, and an overhead for each stream they wait on."""
@@ -178,6 +179,7 @@ class Sender:
         length = sum(map(len, parts))
         if (
             length <= min(TURN_BYTES_MAX, stream.send_window, self.send_window)
+            and self.out_bytes < TURN_BYTES_MAX
             and stream.queue is None
             and not self._held
             and stream.id in self.streams
@@ -229,41 +231,44 @@ class Sender:
 
     def _pump(self, stream: Stream, queue: SendQueue) -> int:
         """Send what waits on a stream as far as the windows allow; returns the bytes left."""
-        while queue.parts:
-            room = min(FRAME_BYTES_MAX, stream.send_window, self.send_window)
-            if room <= 0 or self._held or self.out_bytes >= TURN_BYTES_MAX:
-                if stream.send_window > 0:
-                    self._ready[stream.id] = stream
-                else:
-                    self._ready.pop(stream.id, None)
-                return queue.bytes
-            piece = queue.take(room)
-            stream.send_window -= len(piece)
-            self.send_window -= len(piece)
-            self._count_waiting(-len(piece), stream.paced)
-            self.out_bytes += len(piece)
-            self.answered = True
-            self.out.append(frame(DATA, 0, stream.id, piece))
-        stream.queue = None
-        self._ready.pop(stream.id, None)
-        self._count_waiting(-QUEUE_OVERHEAD_BYTES)
-        if queue.trailers is not None:
-            self.send_headers(stream, queue.trailers, end=True)
-        return 0
+        while queue.parts and stream.send_window > 0 and self._may_send():
+            self._send_frame(stream, queue)
+        if queue.parts and stream.send_window > 0:
+            self._ready[stream.id] = stream
+        return queue.bytes
 
-    def _resume(self, stream: Stream, events: list[Event]) -> None:
-        """Send what waits on a stream, after a window opened."""
-        queue = stream.queue
-        if queue is not None and not self._pump(stream, queue) and stream.id in self.streams:
-            events.append((EventKind.WRITABLE, stream, None))
+    def _may_send(self) -> bool:
+        """Whether the connection takes another DATA frame in this turn."""
+        return self.send_window > 0 and self.out_bytes < TURN_BYTES_MAX and not self._held
+
+    def _send_frame(self, stream: Stream, queue: SendQueue) -> None:
+        """Send one DATA frame from a stream's queue, and the trailers if it was the last."""
+        piece = queue.take(min(FRAME_BYTES_MAX, stream.send_window, self.send_window))
+        stream.send_window -= len(piece)
+        self.send_window -= len(piece)
+        self._count_waiting(-len(piece), stream.paced)
+        self.out_bytes += len(piece)
+        self.answered = True
+        self.out.append(frame(DATA, 0, stream.id, piece))
+        if not queue.parts:
+            stream.queue = None
+            self._ready.pop(stream.id, None)
+            self._count_waiting(-QUEUE_OVERHEAD_BYTES)
+            if queue.trailers is not None:
+                self.send_headers(stream, queue.trailers, end=True)
 
     def _resume_all(self, events: list[Event]) -> None:
-        if self._held or self.send_window <= 0:
-            return
-        for stream in list(self._ready.values()):
-            if self.send_window <= 0 or self.out_bytes >= TURN_BYTES_MAX:
-                break
-            self._resume(stream, events)
+        """Serve the waiting streams round-robin, one frame each, so that none waits for a whole response."""
+        while self._ready and self._may_send():
+            _, stream = self._ready.popitem(last=False)
+            if stream.send_window <= 0:
+                continue  # its WINDOW_UPDATE makes it ready again
+            self._send_frame(stream, stream.queue)
+            if stream.queue is None:
+                if stream.id in self.streams:
+                    events.append((EventKind.WRITABLE, stream, None))
+            elif stream.send_window > 0:
+                self._ready[stream.id] = stream
 
     @property
     def ready(self) -> bool:
