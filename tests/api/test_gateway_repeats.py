@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import json
 import re
+from itertools import pairwise
 from random import Random
 from typing import Any
 from unittest import mock
 
+import h11
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
 from tests.api.test_gateway import GatewayCase
-from twistedetcd.protocols.repeats import HEADS_MAX, Repeats
+from twistedetcd.protocols.repeats import HEADS_MAX, WHOLE_BYTES_MAX, Repeated, Repeats
 
 SEEDS = 25
 
@@ -40,6 +42,39 @@ REQUESTS = (
     b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n",
     b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n",
 )
+
+
+BODIES = (b'{"key":"YQ=="}', b'{"key":"Yg=="}', b"", b'{"key":"YQ', b"[]", b'{"key":"YQ=="}{"key":"Yg=="}')
+PADDING = (b"", b"", b"", b" ", b"\r\n\r\n", b"\n\n", b"\x0b", b"\xff")
+LENGTHS = (0, 0, 0, 9, 10, 99, 100, 999, 1000, WHOLE_BYTES_MAX - 1, WHOLE_BYTES_MAX, WHOLE_BYTES_MAX + 1)
+FIELDS = (
+    b"Host: y",
+    b"Origin: https://a",
+    b"Authorization: x",
+    b"X-Folded: a\r\n b",
+    b"X-Empty:",
+    b"Grpc-Metadata-Client-Api-Version: \xff",
+    b"Grpc-Metadata-Client-Api-Version: 3.6",
+    b"Connection: keep-alive",
+    b"Connection: close",
+    b"Expect: 100-continue",
+    b"Content-Length: 2",
+    b"Transfer-Encoding: identity",
+    b"Transfer-Encoding: chunked",
+    b"no colon",
+)
+
+
+def generated_request(draw):
+    """A range request with a padded body, and with padded, duplicate, reordered or conflicting headers."""
+    body = (draw.choice(PADDING) + draw.choice(BODIES) + draw.choice(PADDING)).ljust(draw.choice(LENGTHS))
+    length = draw.choice((b"Content-Length: %d", b"content-length:%09d", b"CONTENT-LENGTH: \t%d ")) % len(
+        body
+    )
+    fields = [b"Host: x", length, *draw.choices(FIELDS, k=draw.randrange(3))]
+    draw.shuffle(fields)
+    first = draw.choice((b"", b"", b"\r\n")) + b"POST /v3/kv/range HTTP/1.%d" % (draw.random() < 0.9)
+    return b"\r\n".join([first, *fields, b"", body])
 
 
 class RepeatsTests(GatewayCase):
@@ -75,6 +110,48 @@ class RepeatsTests(GatewayCase):
             got = self.answers(pieces)
             with mock.patch.object(Repeats, "find", return_value=None):
                 self.assertEqual(self.answers(pieces), got, f"seed {seed}: {pieces}")
+
+    def exchange(self, pieces):
+        """Send input on a new connection; return the responses as h11 reads them, and the final state."""
+        protocol, transport = self.connect()
+        for piece in pieces:
+            protocol.dataReceived(piece)
+            self.running.end_turn()
+        output, responses = transport.value(), []
+        while output not in (b"", b"HTTP/1.1 100 Continue\r\n\r\n"):
+            client = h11.Connection(h11.CLIENT)
+            client.send(h11.Request(method="POST", target="/", headers=[("Host", "x")]))
+            client.receive_data(output)
+            client.receive_data(b"")
+            while not isinstance(event := client.next_event(), h11.EndOfMessage):
+                if isinstance(event, h11.Data):
+                    responses.append(bytes(event.data))
+                else:
+                    responses.append((event.status_code, sorted(h for h in event.headers if h[0] != b"date")))
+            output = client.trailing_data[0]
+        protocol.connectionLost(Failure(ConnectionDone()))
+        return responses, output, transport.disconnecting
+
+    def test_generated_requests(self):
+        """The cache agrees with the general parser on odd, malformed, truncated and pipelined requests."""
+        self.post("/v3/kv/put", {"key": "YQ=="})
+        hits = 0
+        for seed in range(200):
+            draw = Random(seed)
+            whole = [generated_request(draw) for _ in range(2)]
+            for one in whole:
+                self.exchange([one])  # fills the cache
+            sent = b"".join(draw.choices(whole, k=3))
+            if draw.random() < 0.3:
+                sent = sent[: draw.randrange(4, len(sent))]
+            cuts = [0, *sorted(draw.sample(range(1, len(sent)), draw.randrange(3))), len(sent)]
+            pieces = [sent[start:end] for start, end in pairwise(cuts)]
+            with mock.patch("twistedetcd.protocols.site.Repeated", wraps=Repeated) as cached:
+                got = self.exchange(pieces)
+            hits += cached.call_count
+            with mock.patch.object(Repeats, "find", return_value=None):
+                self.assertEqual(self.exchange(pieces), got, f"seed {seed}")
+        self.assertGreater(hits, 100)
 
     def test_used(self) -> None:
         """The second request of a kind is not read by `twisted.web`, on whatever connection it comes."""

@@ -17,7 +17,6 @@ from twisted.web.http import RESPONSES, datetimeToString
 END = b"\r\n\r\n"
 HEADS_MAX = 1000
 """How many heads a site remembers; then it begins anew."""
-HEAD_BYTES_MAX = 4096
 WHOLE_BYTES_MAX = 64 * 1024
 """The longest body of a request that is answered this way."""
 
@@ -54,8 +53,8 @@ class Repeats:
 class Connection(Protocol):
     """The connection of a repeated request."""
 
-    def answered(self, answer: bytes, is_last: bool) -> None:
-        """Send an answer; unless it is the last one, more requests have come and wait."""
+    def answered(self, answer: bytes, rest: bytes) -> None:
+        """Send a response; ``rest`` is the input that followed its request."""
 
 
 class Repeated:
@@ -67,6 +66,7 @@ class Repeated:
         connection: Its connection.
 
     Attributes:
+        received: Whether its body is complete.
         rest: What came after it.
     """
 
@@ -76,7 +76,7 @@ class Repeated:
         self._status = 200
         self._fields = repeat.fields
         self._body = b""
-        self._is_served = False
+        self.received = False
         self._ended: Deferred[None] | None = None
         self.rest = b""
 
@@ -84,8 +84,8 @@ class Repeated:
         """Take the next bytes, and serve the request once all of it is there."""
         self.rest = rest = self.rest + data if self.rest else data
         length = self._repeat.body_bytes
-        if not self._is_served and len(rest) >= length:
-            self._is_served = True
+        if not self.received and len(rest) >= length:
+            self.received = True
             self.rest = rest[length:]
             self._repeat.serve(self, rest[:length])
 
@@ -116,7 +116,7 @@ class Repeated:
             datetimeToString(),
             self._fields,
         )
-        self._connection.answered(head + self._body, not self.rest)
+        self._connection.answered(head + self._body, self.rest)
 
     def lost(self, reason: Failure) -> None:
         """Tell that the connection is lost."""

@@ -31,6 +31,8 @@ BODY_BYTES_MAX = 64 * 1024  # of requests whose body nobody reads: a larger one 
 BODIES_BYTES_MAX = 256 * 1024 * 1024
 """Of all requests that are being received; one that would go beyond is refused."""
 _OF_ONE_ANSWER = {b"Date", b"Content-Type", b"Content-Length"}
+BACKLOG_BYTES_MAX = 64 * 1024
+"""Pipelined input that may wait behind a request in flight before the connection stops reading."""
 SHARE_BYTES = 4096
 """How much of a request that is served while it comes is handled in one turn: some 25 ms of work at worst."""
 
@@ -80,6 +82,7 @@ class Request(SiteRequest):
     _held_back = False  # by the application
     _stopped = False  # what the transport was told
     _refused = False
+    _many_messages = False
     is_call = False
     body_bytes = _held_bytes = 0
 
@@ -96,9 +99,8 @@ class Request(SiteRequest):
         self.is_call = bodies.bytes_max > 0 and path.startswith(bodies.prefixes)
         self._bytes_max = bodies.bytes_max if self.is_call else BODY_BYTES_MAX
         if self.is_call:
-            self.streams = (
-                bodies.is_stream(path) if length is None else length == 0 and asks_for_websocket(self)
-            )
+            self._many_messages = bodies.is_stream(path)
+            self.streams = self._many_messages if length is None else length == 0 and asks_for_websocket(self)
         if length is not None and length > self._bytes_max:
             self._refuse()
 
@@ -108,9 +110,12 @@ class Request(SiteRequest):
         super().requestReceived(command, path, version)
 
     def deliver_body(self, receiver: BodyReceiver) -> None:
-        """Give ``receiver`` the body: what there is at once, and what comes when it does."""
+        """Give ``receiver`` the body: a single message at once, a stream of messages in shares."""
         self._receiver = receiver
-        if self.received:
+        if self.received and self._many_messages:
+            self._coming += self.content.read()
+            self._hand_on(receiver)
+        elif self.received:
             receiver.data_received(self.content.read())
             receiver.half_closed()
 
@@ -254,7 +259,12 @@ def _with_returns(data: bytes) -> bytes:
 
 @implementer(IHalfCloseableProtocol)
 class Channel(HTTPChannel):
-    """A connection of HTTP/1.1, without the road to HTTP/2."""
+    """
+    An HTTP/1.1 connection, without the upgrade to HTTP/2.
+
+    Pipelined requests wait in a bounded backlog.  One is started per reactor turn, and none while the
+    transport's send buffer is full, so a client that does not read costs one response.
+    """
 
     transport: Any
     site: Any
@@ -263,6 +273,8 @@ class Channel(HTTPChannel):
     _given_bytes = 0  # to `twisted.web`, since it had nothing left to do
     _head = b""  # that of the request it got first, if it came in one piece
     _repeated: Repeated | None = None
+    _backlog = b""
+    _backlog_call: IDelayedCall | None = None
 
     def connectionMade(self) -> None:
         self._is_secure = self.isSecure()
@@ -275,6 +287,25 @@ class Channel(HTTPChannel):
     def dataReceived(self, data: bytes) -> None:
         if self.transport.disconnecting:
             return  # TLS goes on reading until the client closes its side, too
+        if self._backlog or self._must_wait():
+            self._backlog += data
+            self.read_or_not()
+        else:
+            self._parse(data)
+
+    def _in_flight(self) -> bool:
+        """Whether a request has been received completely and its response has not ended."""
+        if self._repeated is not None:
+            return self._repeated.received
+        return bool(self.requests) and self.requests[0].received
+
+    def _must_wait(self) -> bool:
+        """Whether further input has to stay in the backlog."""
+        if self.requests and self.requests[0].streams:
+            return False  # it is the connection's last request, and paces its own input
+        return self._is_full or self._in_flight()
+
+    def _parse(self, data: bytes) -> None:
         if self._repeated is None and not self._given_bytes:
             data = _with_returns(data)
             end = data.find(END) + len(END)
@@ -289,31 +320,47 @@ class Channel(HTTPChannel):
             return
         self.resetTimeout()
         self._repeated.data_received(data)
-        if self._repeated is not None and len(self._repeated.rest) > WHOLE_BYTES_MAX:
-            self.transport.pauseProducing()  # it does not wait for answers
 
     def lineLengthExceeded(self, line: bytes) -> None:
         """Refuse a head with a line that is too long."""
         self.transport.write(b"HTTP/1.1 431 Request Header Fields Too Large\r\nConnection: close\r\n\r\n")
         self.loseConnection()
 
-    def answered(self, answer: bytes, is_last: bool) -> None:
+    def answered(self, answer: bytes, rest: bytes) -> None:
         """See `twistedetcd.protocols.repeats.Connection`."""
         if has_room(self._direct):
             write_now(self._direct, answer)
         else:
             self.transport.write(answer)
-        if is_last:
-            self._repeated = None
-        else:
-            self.site.clock.callLater(0, self._go_on)
+        self._repeated = None
+        if rest or self._backlog:
+            self._backlog = rest + self._backlog
+            self._schedule_backlog()
 
-    def _go_on(self) -> None:
-        """Serve the next request of a client that does not wait for answers."""
-        if self._repeated is not None:
-            rest, self._repeated = self._repeated.rest, None
-            self.transport.resumeProducing()
-            self.dataReceived(rest)
+    def setLineMode(self, extra: bytes = b"") -> None:
+        """Take back the input after a finished request, which `twisted.web` would parse at once."""
+        super().setLineMode()
+        self._given_bytes = 0
+        self._backlog = extra + self.clearLineBuffer() + self._backlog
+        self._schedule_backlog()
+
+    def _schedule_backlog(self) -> None:
+        if self._backlog and self._backlog_call is None and not self._must_wait():
+            self._backlog_call = self.site.clock.callLater(0, self._parse_backlog)
+        self.read_or_not()
+
+    def _parse_backlog(self) -> None:
+        self._backlog_call = None
+        if self._must_wait() or self.transport.disconnecting:
+            return
+        # Input that the parser holds is not counted, so it gets a bounded part.
+        data, self._backlog = self._backlog[:BACKLOG_BYTES_MAX], self._backlog[BACKLOG_BYTES_MAX:]
+        try:
+            self._parse(data)
+        except BaseException:
+            self.transport.abortConnection()  # as the reactor does when dataReceived raises
+            raise
+        self._schedule_backlog()
 
     def remember(self, repeat: Repeat) -> None:
         """Remember the head of the request under way, if nothing else has come."""
@@ -321,12 +368,16 @@ class Channel(HTTPChannel):
         if is_alone and self.persistent and repeat.body_bytes <= WHOLE_BYTES_MAX:
             self.site.repeats.add(self._head, self._is_secure, repeat)
 
-    def requestDone(self, request: Request) -> None:
-        if self._given_bytes == len(self._head) + request.body_bytes:
-            self._given_bytes = 0
-        super().requestDone(request)
+    def loseConnection(self) -> None:
+        if self._is_secure and not self.transport.disconnecting:
+            self.transport.resumeProducing()  # TLS closes only once it has read the client's close_notify
+        super().loseConnection()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._backlog = b""
+        if self._backlog_call is not None:
+            self._backlog_call.cancel()
+            self._backlog_call = None
         repeated, self._repeated = self._repeated, None
         if repeated is not None:
             repeated.lost(reason)
@@ -357,6 +408,11 @@ class Channel(HTTPChannel):
         if self.requests:  # else it was answered before its end, and the connection ends
             super().allContentReceived()
 
+    def registerProducer(self, producer: Any, streaming: bool) -> None:
+        super().registerProducer(producer, streaming)
+        if self._is_full:
+            super().pauseProducing()  # TLS and HTTP/2 transports report a full buffer only once
+
     def pauseProducing(self) -> None:
         self._is_full = True
         super().pauseProducing()
@@ -364,13 +420,19 @@ class Channel(HTTPChannel):
     def resumeProducing(self) -> None:
         self._is_full = False
         super().resumeProducing()
-        self.read_or_not()
+        self._schedule_backlog()
 
     def read_or_not(self) -> None:
-        """Read from a client whose request is served while it comes, unless it or the request has enough."""
+        """Pause or resume reading from the client, according to what is buffered in either direction."""
+        if self.transport.disconnecting:
+            return
         if self.requests and self.requests[0].streams:
-            is_enough = self._is_full or self.requests[0].paused
-            (self.transport.pauseProducing if is_enough else self.transport.resumeProducing)()
+            pause = self._is_full or bool(self._backlog) or self.requests[0].paused
+        elif self._in_flight():
+            pause = len(self._backlog) > BACKLOG_BYTES_MAX  # until then, read to notice a disconnection
+        else:
+            pause = self._is_full or bool(self._backlog)
+        (self.transport.pauseProducing if pause else self.transport.resumeProducing)()
 
     def readConnectionLost(self) -> None:
         """

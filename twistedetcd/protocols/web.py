@@ -25,6 +25,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twistedetcd.protocols import grpc
+from twistedetcd.protocols.calls import SMALL_MESSAGE_BYTES
 from twistedetcd.protocols.framing import ErrorCode
 from twistedetcd.protocols.hpack import Header, encode
 
@@ -39,8 +40,10 @@ class Connection(grpc.Connection):
 
     Attributes:
         exchange: Serves a request that is no gRPC; without it such requests are refused.
+        reserved_bytes: The size of the responses that are being prepared; see `Exchange.reserve`.
     """
 
+    reserved_bytes = 0
     exchange: Callable[[grpc.Call], Exchange] | None = None
 
     def _open(self, call: grpc.Call) -> None:
@@ -87,6 +90,8 @@ class Exchange:
         self._producer: Any = None
         self._producing = True
         self._chunked = False
+        self._body_begun = False
+        self._reserved_bytes = 0
         self._head: bytes | None = b""  # what came of the answer's; `None` when all of it did
 
     # What the client sends.
@@ -143,13 +148,32 @@ class Exchange:
         """Whether the answer is complete."""
         return self._call.done
 
+    def reserve(self, length: int) -> bool:
+        """
+        Count a response that takes several turns to prepare against the connection's limit.
+
+        Returns:
+            False if the limit is reached; the caller must then discard the response.
+        """
+        connection: Any = self._call.connection
+        if connection.reserved_bytes + connection.unread_bytes() > connection.unread_bytes_max:
+            return False
+        connection.reserved_bytes += length
+        self._reserved_bytes += length
+        return True
+
     def write(self, data: bytes) -> None:
         """Send a piece of the answer."""
         if self._call.done:
             return
         if self._head is not None:
             data = self._answer_head(self._head + data)
-        if data:
+        if not self._body_begun and len(data) >= SMALL_MESSAGE_BYTES and self._call.connection.overloaded():
+            # Requests that arrive together are all admitted before any response is counted.
+            self._over()
+            self._call.connection.http2.reset(self._call, ErrorCode.ENHANCE_YOUR_CALM)
+        elif data:
+            self._body_begun = True
             self._call.connection.touch()
             left = self._call.connection.http2.send_data(self._call, data)
             if left and self._producer is not None and self._producing:
@@ -198,6 +222,9 @@ class Exchange:
         self._clock.callLater(0, self._lose, ConnectionDone())
 
     def _lose(self, reason: Exception) -> None:
+        connection: Any = self._call.connection
+        connection.reserved_bytes -= self._reserved_bytes
+        self._reserved_bytes = 0
         protocol, self._protocol = self._protocol, None
         self._producer = None
         if protocol is not None:

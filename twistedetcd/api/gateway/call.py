@@ -15,7 +15,7 @@ from twistedetcd.api.calls import terms
 from twistedetcd.api.gateway.mapping import SLICE_BYTES, encode, encode_slowly, text_of
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import Work
-from twistedetcd.protocols.calls import Receiver, Request
+from twistedetcd.protocols.calls import UNREAD, Receiver, Request
 from twistedetcd.protocols.hpack import Header
 
 STATUSES = {
@@ -99,13 +99,22 @@ class JSONCall:
 
     def reply(self, message: bytes) -> None:
         """See `Call.reply`."""
+        if self.done:
+            return
         if len(message) <= SLICE_BYTES:
             self._end(200, encode(self._parse(message)))
-        elif not self.done:
+        elif not self._reserve(len(message)):
+            self.fail(Code.RESOURCE_EXHAUSTED, UNREAD)
+        else:
             encoding = self._run_slowly(encode_slowly(self._parse(message)))
             self.on_cancelled = encoding.cancel
             encoding.addCallback(lambda pieces: self._end(200, b"".join(pieces)))
             encoding.addErrback(self._not_encoded)
+
+    def _reserve(self, length: int) -> bool:
+        """Whether a response may wait to be encoded.  Only HTTP/2 has several at a time, and so a limit."""
+        reserve = getattr(getattr(self._web, "transport", None), "reserve", None)
+        return reserve is None or bool(reserve(length))
 
     def _not_encoded(self, failure: Failure) -> None:
         """The client has gone, or the member stops."""

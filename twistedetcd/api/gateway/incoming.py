@@ -109,10 +109,6 @@ class Incoming:
             return 0
         return held
 
-    def whole(self, body: bytes) -> None:
-        """Take all of a body at once, for a call that has one request."""
-        self._take(body.strip() or b"{}")
-
     def half_closed(self) -> None:
         """Handle the end of the body: what breaks off is wrong, and no request at all is an empty one."""
         if not self._is_over and (self._documents.held or not self._many):

@@ -124,7 +124,8 @@ class Gateway(Page):
             incoming = Incoming(
                 call, served, known.request, False, self._message_bytes_max, self.body_bytes_max
             )
-            incoming.whole(body)
+            incoming.data_received(body)
+            incoming.half_closed()
 
         request.remember(serve)
 
