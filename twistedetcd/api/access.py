@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred
 from twistedetcd.api.calls import refuse
 from twistedetcd.api.identity import Identity
 from twistedetcd.apply.permissions import Permissions
-from twistedetcd.auth.store import Caller
+from twistedetcd.auth.store import NOBODY, Caller
 from twistedetcd.errors import AuthOldRevisionError, Code, EtcdError, UserEmptyError
 from twistedetcd.interfaces import Work
 from twistedetcd.server.member import EtcdServer
@@ -128,6 +128,21 @@ class Access:
         self.admit(call, check, admitted.callback, admitted.errback)
         return admitted
 
+    def linearized(self, call: Any, check: Check) -> Deferred[Caller | None]:
+        """
+        Catch up with the cluster, then check the caller of a linearizable read.
+
+        In the opposite order, a lagging member would return data written after a permission was revoked.
+
+        Returns:
+            The caller, or ``None`` if authentication is disabled.
+
+        Raises:
+            EtcdError: The caller is refused, or the member cannot catch up.
+        """
+        caught_up = self._member.caught_up()
+        return caught_up.addCallback(lambda _: self.check(call, check) if self.auth.enabled else None)
+
     def propose(self, kind: str, raw: bytes, message: Any, call: Any, waiter: Waiter | None = None) -> None:
         """
         Propose a request in its caller's name; see `EtcdServer.propose`.
@@ -151,10 +166,15 @@ class Access:
             return
         self.admit(
             call,
-            lambda caller: self.may.check(kind, caller, message),
+            lambda caller: self._check_proposal(kind, caller, message),
             lambda caller: self._member.propose(kind, raw, message, waiter, caller),
             partial(refuse, waiter),
         )
+
+    def _check_proposal(self, kind: str, caller: Caller, message: Any) -> None:
+        if caller is NOBODY:  # also for requests that need no permission, such as a lease grant
+            raise UserEmptyError
+        self.may.check(kind, caller, message)
 
     def unless_changed(self, work: Work[Any], revision: int) -> Work[Any]:
         """The same work, whose result is refused if users or roles have changed since a revision."""

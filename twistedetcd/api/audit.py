@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError, Message
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from twistedetcd.api.endings import EndingCall, EndingReceiver
+from twistedetcd.api.endings import EndingCall, EndingReceiver, notify
 from twistedetcd.api.identity import Identity
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import ICallLink
@@ -99,7 +99,9 @@ class Audit:
             return EndingCall(call, ended)
 
         def unary(call: Call, raw: bytes) -> None:
-            served.unary(audited(call, _read(parse, raw)), raw)  # type: ignore[misc]
+            about: list[Any] = []
+            notify(lambda: about.extend(_read(parse, raw)))
+            served.unary(audited(call, about), raw)  # type: ignore[misc]
 
         def stream(call: Call) -> Receiver:
             about: list[Any] = []

@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from twistedetcd.api.access import Access
+from twistedetcd.api.access import Access, check_user
 from twistedetcd.api.calls import answer, method
 from twistedetcd.cluster.member import Member
 from twistedetcd.cluster.urls import parse_peer_urls
@@ -33,26 +33,25 @@ class ClusterAPI:
 
     def methods(self) -> dict[str, Method]:
         """By name."""
-        member, root = self._member, self._access.for_root
-        users = self._access.for_users
-        found = {"MemberList": method(member, rpc_pb2.MemberListRequest, self.member_list, users)}
+        member = self._member
+        found = {"MemberList": method(member, rpc_pb2.MemberListRequest, self.member_list)}
         if self._changeable:
             found |= {
                 "MemberAdd": method(member, rpc_pb2.MemberAddRequest, self.member_add),
-                "MemberRemove": method(member, rpc_pb2.MemberRemoveRequest, self.member_remove, root),
-                "MemberUpdate": method(member, rpc_pb2.MemberUpdateRequest, self.member_update, root),
-                "MemberPromote": method(member, rpc_pb2.MemberPromoteRequest, self.member_promote, root),
+                "MemberRemove": method(member, rpc_pb2.MemberRemoveRequest, self.member_remove),
+                "MemberUpdate": method(member, rpc_pb2.MemberUpdateRequest, self.member_update),
+                "MemberPromote": method(member, rpc_pb2.MemberPromoteRequest, self.member_promote),
             }
         return found
 
     def member_list(self, call: Call, raw: bytes, request: Any) -> None:
         """MemberList."""
         if request.linearizable:
-            self._member.read(self._member_list, call, request)
+            answer(call, self._access.linearized(call, check_user), lambda _: self._member_list(call))
         else:
-            self._member_list(call, request)
+            self._member_list(call)
 
-    def _member_list(self, call: Call, request: Any) -> None:
+    def _member_list(self, call: Call) -> None:
         call.reply(self._response(rpc_pb2.MemberListResponse(), self._member.cluster.members))
 
     def member_add(self, call: Call, raw: bytes, request: Any) -> None:

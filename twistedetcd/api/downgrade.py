@@ -32,7 +32,7 @@ class DowngradeAPI:
 
     def method(self) -> Method:
         """The gRPC method."""
-        return method(self._member, DowngradeRequest, self.downgrade, self._access.for_root)
+        return method(self._member, DowngradeRequest, self.downgrade)
 
     def downgrade(self, call: Call, raw: bytes, request: Any) -> None:
         """Downgrade: the leader lowers or raises the cluster version later; see `server.versions`."""
@@ -40,10 +40,8 @@ class DowngradeAPI:
             raise UnknownMethodError
         if request.action != DowngradeRequest.CANCEL:
             parse_target(request.version)
-        self._member.read(self._up_to_date, call, request)
-
-    def _up_to_date(self, call: Call, request: Any) -> None:
-        change = Deferred.fromCoroutine(self._change(request))
+        admitted = self._access.linearized(call, self._access.auth.check_root)
+        change = admitted.addCallback(lambda _: Deferred.fromCoroutine(self._change(request)))
         answer(call, change, lambda wanted: self._carry_out(call, wanted))
 
     async def _change(self, request: Any) -> DowngradeInfoSetRequest | None:

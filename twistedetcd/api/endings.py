@@ -1,29 +1,40 @@
-"""Tells of calls when they end, for links that measure or note them."""
+"""
+Call wrappers for interceptors that measure or record calls.
+
+Responses are sent from the apply loop, so an exception in an interceptor must not propagate to the sender.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partialmethod
 from typing import Any, TypeAlias
 
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+
 from twistedetcd.errors import Code
-from twistedetcd.protocols.grpc import Call, Receiver
+from twistedetcd.protocols.grpc import Call, Method, Receiver
+
+_log = Logger()
 
 Ended: TypeAlias = Callable[[Code, bytes], None]
 """Called once, when a call ends, with its status and the beginning of its answer, if there is only one."""
 
 
-class EndingCall:
-    """
-    A call that tells when it ends.
+def notify(observer: Callable[..., object], *arguments: Any) -> None:
+    """Call an observer of a call; if it raises, log the exception and continue."""
+    try:
+        observer(*arguments)
+    except Exception:
+        _log.failure("call interceptor failed; the call continues")
 
-    Args:
-        call: The call.
-        ended: See `Ended`.
-    """
 
-    def __init__(self, call: Call, ended: Ended) -> None:
+class _CallProxy:
+    """Forwards attributes to a call, including those that handlers set."""
+
+    def __init__(self, call: Call) -> None:
         self._call = call
-        self._ended: Ended | None = ended
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._call, name)
@@ -46,11 +57,25 @@ class EndingCall:
     def on_cancelled(self, told: Callable[[], None]) -> None:
         self._call.on_cancelled = told
 
+
+class EndingCall(_CallProxy):
+    """
+    A call that reports its completion.
+
+    Args:
+        call: The call.
+        ended: See `Ended`.  If it raises, the exception is logged and the response is still sent.
+    """
+
+    def __init__(self, call: Call, ended: Ended) -> None:
+        super().__init__(call)
+        self._ended: Ended | None = ended
+
     def end(self, code: Code, answer: bytes = b"") -> None:
         """Tell that the call ends, once."""
         ended, self._ended = self._ended, None
         if ended is not None:
-            ended(code, answer)
+            notify(ended, code, answer)
 
     def reply(self, message: bytes) -> None:
         """See `Call.reply`."""
@@ -95,10 +120,55 @@ class EndingReceiver:
     def message_received(self, message: bytes) -> None:
         """See `Receiver`."""
         if self._heard is not None:
-            self._heard(message)
+            notify(self._heard, message)
         self._receiver.message_received(message)
 
     def cancelled(self) -> None:
         """See `Receiver`."""
         self._call.end(Code.CANCELLED)
         self._receiver.cancelled()
+
+
+class _IsolatedCall(_CallProxy):
+    """
+    A call whose response methods do not raise, whatever an interceptor has wrapped it in.
+
+    A wrapper that raises is not bypassed, since its purpose may be to filter responses: the call fails.
+    """
+
+    def __init__(self, call: Call, clock: IReactorTime) -> None:
+        super().__init__(call)
+        self._clock = clock
+        self.stream_receiver: Receiver | None = None
+
+    def _forward(self, name: str, *arguments: Any) -> Any:
+        try:
+            return getattr(self._call, name)(*arguments)
+        except Exception:
+            _log.failure("call interceptor failed while sending a response; failing the call")
+            notify(self._call.fail, Code.INTERNAL, "internal error")
+            if self.stream_receiver is not None:
+                self._clock.callLater(0, self.stream_receiver.cancelled)  # it is in the middle of sending
+            return 0
+
+    reply = partialmethod(_forward, "reply")
+    reply_in_parts = partialmethod(_forward, "reply_in_parts")
+    send = partialmethod(_forward, "send")
+    send_prefixed = partialmethod(_forward, "send_prefixed")
+    finish = partialmethod(_forward, "finish")
+    fail = partialmethod(_forward, "fail")
+
+
+def isolated(served: Method, clock: IReactorTime) -> Method:
+    """Protect a method's handler from exceptions in the call wrappers of the interceptors around it."""
+
+    def unary(call: Call, raw: bytes) -> None:
+        proxy: Any = _IsolatedCall(call, clock)
+        served.unary(proxy, raw)  # type: ignore[misc]
+
+    def stream(call: Call) -> Receiver:
+        proxy: Any = _IsolatedCall(call, clock)
+        proxy.stream_receiver = receiver = served.stream(proxy)  # type: ignore[misc]
+        return receiver
+
+    return Method(unary=unary) if served.unary is not None else Method(stream=stream)

@@ -100,6 +100,11 @@ class LastingCall:
             self._log.failure("A request failed", failure)
             self.fail(Code.INTERNAL, "internal error")
 
+    def finish(self) -> None:
+        """End the call with status OK and no further response."""
+        self.call.finish()
+        self._gone()
+
     def fail(self, code: Code, message: str) -> None:
         """End the call with a status."""
         self.call.fail(code, message)

@@ -54,12 +54,12 @@ class LeaseAPI:
 
     def methods(self) -> dict[str, Method]:
         """By name."""
-        member, users = self._member, self._access.for_users
+        member = self._member
         return {
-            "LeaseGrant": method(member, LeaseGrantRequest, self.grant, users),
-            "LeaseRevoke": method(member, LeaseRevokeRequest, self.revoke, users),
+            "LeaseGrant": method(member, LeaseGrantRequest, self.grant),
+            "LeaseRevoke": method(member, LeaseRevokeRequest, self.revoke),
             "LeaseKeepAlive": Method(stream=self.keep_alive),
-            "LeaseTimeToLive": method(member, LeaseTimeToLiveRequest, self.time_to_live, users),
+            "LeaseTimeToLive": method(member, LeaseTimeToLiveRequest, self.time_to_live),
             "LeaseLeases": method(member, LeaseLeasesRequest, self.leases),
         }
 

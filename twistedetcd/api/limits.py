@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 from zope.interface import implementer
 
-from twistedetcd.api.calls import refuse
+from twistedetcd.api.calls import DEAF, refuse
 from twistedetcd.api.identity import Identity
 from twistedetcd.errors import EtcdError, TooManyOfUserError
 from twistedetcd.interfaces import ICallLink
-from twistedetcd.protocols.grpc import Call, Method
+from twistedetcd.protocols.grpc import Call, Method, Receiver
 
 NEVER_LIMITED = ("/etcdserverpb.Lease/", "/etcdserverpb.KV/Compact", "/etcdserverpb.Maintenance/Alarm")
 """What keeps keys alive, or makes room."""
@@ -21,7 +21,7 @@ class UserLimits:
     """
     Refuses requests of a user who makes too many; those without a user count as one.
 
-    A user may make as many at once as in a second.  A stream is not limited once it has begun.
+    A user may make as many at once as in a second.  A stream counts as one request when it is opened.
 
     Args:
         per_second: How many each may make.
@@ -38,7 +38,7 @@ class UserLimits:
 
     def around(self, path: str, served: Method) -> Method:
         """See `ICallLink.around`."""
-        if path.startswith(NEVER_LIMITED) or served.unary is None:
+        if path.startswith(NEVER_LIMITED):
             return served
 
         def unary(call: Call, raw: bytes) -> None:
@@ -47,7 +47,13 @@ class UserLimits:
             else:
                 refuse(call, TooManyOfUserError())
 
-        return Method(unary=unary)
+        def stream(call: Call) -> Receiver:
+            if self._may(call):
+                return served.stream(call)  # type: ignore[misc]
+            refuse(call, TooManyOfUserError())
+            return DEAF
+
+        return Method(unary=unary) if served.unary is not None else Method(stream=stream)
 
     def _may(self, call: Call) -> bool:
         try:

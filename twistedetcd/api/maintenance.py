@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.api.access import Access
+from twistedetcd.api.access import Access, check_user
 from twistedetcd.api.calls import answer, method
 from twistedetcd.api.downgrade import DowngradeAPI
 from twistedetcd.api.health import Health as Health  # where release 0.1.0 had it
@@ -41,16 +41,16 @@ class Maintenance:
 
     def methods(self) -> dict[str, Method]:
         """By name."""
-        member, root = self._member, self._access.for_root
+        member = self._member
         return {
-            "Status": method(member, rpc_pb2.StatusRequest, self.status, self._access.for_users),
-            "Hash": method(member, rpc_pb2.HashRequest, self.hash, root),
-            "HashKV": method(member, rpc_pb2.HashKVRequest, self.hash_kv, root),
+            "Status": method(member, rpc_pb2.StatusRequest, self.status),
+            "Hash": method(member, rpc_pb2.HashRequest, self.hash),
+            "HashKV": method(member, rpc_pb2.HashKVRequest, self.hash_kv),
             "Alarm": method(member, rpc_pb2.AlarmRequest, self.alarm),
             "Snapshot": SnapshotAPI(member, self._access).method(),
-            "MoveLeader": method(member, rpc_pb2.MoveLeaderRequest, self.move_leader, root),
+            "MoveLeader": method(member, rpc_pb2.MoveLeaderRequest, self.move_leader),
             "Downgrade": DowngradeAPI(member, self._access).method(),
-            "Defragment": method(member, rpc_pb2.DefragmentRequest, self.defragment, root),
+            "Defragment": method(member, rpc_pb2.DefragmentRequest, self.defragment),
         }
 
     def status(self, call: Call, raw: bytes, request: Any) -> None:
@@ -112,18 +112,18 @@ class Maintenance:
     def alarm(self, call: Call, raw: bytes, request: Any) -> None:
         """Alarm: every user may see the alarms; root may raise and disarm them."""
         if request.action == rpc_pb2.AlarmRequest.GET:
-            self._access.for_users(call, lambda: answer(call, self._alarms(request)))
+            self._access.for_users(call, lambda: answer(call, self._alarms(call, request)))
         elif request.action in rpc_pb2.AlarmRequest.AlarmAction.values():
             self._access.for_root(call, lambda: answer(call, self._change_alarm(raw, request)))
         else:
             raise UnknownActionError
 
-    def _alarms(self, request: Any) -> Deferred[bytes]:
-        def response(_: None) -> bytes:
+    def _alarms(self, call: Call, request: Any) -> Deferred[bytes]:
+        def response(_: object) -> bytes:
             alarms = self._member.alarms.active(request.alarm)
             return self._header() + rpc_pb2.AlarmResponse(alarms=alarms).SerializeToString()
 
-        return self._member.caught_up().addCallback(response)
+        return self._access.linearized(call, check_user).addCallback(response)
 
     def _change_alarm(self, raw: bytes, request: Any) -> Deferred[bytes]:
         """Raise or disarm one, once all members know what an alarm forbids."""

@@ -11,6 +11,8 @@ from twistedetcd.api.auth import AuthAPI
 from twistedetcd.api.calls import not_for_learners, unsupported
 from twistedetcd.api.cluster import ClusterAPI
 from twistedetcd.api.election import ElectionAPI
+from twistedetcd.api.endings import isolated
+from twistedetcd.api.guards import guard
 from twistedetcd.api.health import Health
 from twistedetcd.api.identity import Identity
 from twistedetcd.api.inprocess import Within
@@ -26,12 +28,6 @@ from twistedetcd.interfaces import ICallLink
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.server.member import EtcdServer
-
-_FOR_LEARNERS = {
-    # A learner refuses by itself the proposals and linearizable reads of these methods.
-    *("/etcdserverpb.KV/" + name for name in ("Range", "RangeStream", "Put")),
-    *("/etcdserverpb.Maintenance/" + name for name in ("Status", "Snapshot")),
-}
 
 
 def methods(
@@ -75,8 +71,13 @@ def methods(
     }
     table = {}
     for path, known in METHODS.items():
-        found = services.get(known.service, {}).get(known.name) or unsupported(path)
-        served = found if path in _FOR_LEARNERS else not_for_learners(member, found)
+        handler = services.get(known.service, {}).get(known.name)
+        if handler is None:
+            served = not_for_learners(member, unsupported(path))
+        else:
+            served = guard(member, access, path, handler)
+        if links:
+            served = isolated(served, member.clock)
         for link in reversed(links):
             served = link.around(path, served)
         table[path.encode()] = served

@@ -54,7 +54,7 @@ class Observer:
             found = await self._within.get(first_in(self._name))
         except EtcdError as error:
             self._log.debug("An election cannot be observed: {reason}", reason=error.message)
-            self._call.call.finish()
+            self._call.finish()
             return
         kvs = found.responses[0].response_range.kvs
         if kvs:

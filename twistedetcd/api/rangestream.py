@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from twisted.internet.defer import CancelledError
@@ -12,6 +13,7 @@ from twistedetcd.api.checks import check_range
 from twistedetcd.api.lasting import LastingCall, lasting
 from twistedetcd.apply import responses
 from twistedetcd.apply.ranges import interval_end, without_value
+from twistedetcd.auth.store import Caller
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import Work
 from twistedetcd.mvcc.revision import key_of
@@ -59,16 +61,16 @@ class RangeStreamAPI:
         check_range(request)
         _check_plain(request)
         member, store = self._member, self._member.store
-        await self._access.admission(call.call, lambda caller: self._access.may.range(caller, request))
-        if not request.serializable:
-            await member.caught_up()
+        admit = self._access.admission if request.serializable else self._access.linearized
+        caller = await admit(call.call, lambda caller: self._access.may.range(caller, request))
+        read = partial(self._read, call, caller, request)
         start, end = request.key, interval_end(request.range_end)
         revision = request.revision if request.revision > 0 else store.revision
         header = member.header.field(store.revision, member.applied_term)
         sent, keys = 0, 0 if request.count_only else FIRST_KEYS
         while keys:
             wanted = min(keys, request.limit - sent) if request.limit > 0 else keys
-            records, following = await self._read(self._some(start, end, revision, wanted), request)
+            records, following = await read(self._some(start, end, revision, wanted))
             sent += len(records)
             if request.keys_only:
                 records = list(map(without_value, records))
@@ -76,7 +78,7 @@ class RangeStreamAPI:
             if following is None or sent == request.limit:
                 rest = 0
                 if following is not None:
-                    rest = await self._read(self._count(following, end, revision), request)
+                    rest = await read(self._count(following, end, revision))
                 return _piece(b"".join(responses.range_parts(header, [kvs], rest > 0, sent + rest)))
             await self._send(call, _piece(kvs))
             start = following
@@ -84,11 +86,20 @@ class RangeStreamAPI:
                 keys *= 2
             elif len(kvs) > self._piece_bytes:
                 keys = max(1, keys // 2)
-        count = await self._read(self._count(start, end, revision), request)
+        count = await read(self._count(start, end, revision))
         return _piece(b"".join(responses.range_parts(header, [], False, count)))
 
-    async def _read(self, work: Work[Any], request: Any) -> Any:
-        return await self._member.read_slowly(work, [request])
+    async def _read(self, call: LastingCall, caller: Caller | None, request: Any, work: Work[Any]) -> Any:
+        """Read in slices, then check that the caller still has permission to see the result."""
+        result = await self._member.read_slowly(work, [request])
+        access = self._access
+        if access.auth.enabled:
+            # The current revision is used, so that changes to other users do not end a long stream.
+            current = (
+                Caller(caller.name, access.auth.revision) if caller else access.identity.caller(call.call)
+            )
+            access.may.range(current, request)
+        return result
 
     async def _send(self, call: LastingCall, piece: bytes) -> None:
         if call.call.send(piece):

@@ -20,7 +20,7 @@ from twisted.internet.address import IPv4Address, IPv6Address
 from zope.interface import implementer
 
 from twistedetcd import __version__
-from twistedetcd.api.endings import EndingCall, EndingReceiver
+from twistedetcd.api.endings import EndingCall, EndingReceiver, notify
 from twistedetcd.config import Config
 from twistedetcd.errors import Code, MemberError
 from twistedetcd.interfaces import ICallLink
@@ -101,7 +101,7 @@ class Tracing:
         def unary(call: Call, raw: bytes) -> None:
             span = begin(call)
             if span.is_recording():
-                call.on_cancelled = partial(_end, span, Code.CANCELLED)
+                call.on_cancelled = partial(notify, _end, span, Code.CANCELLED)
                 call = _TracedCall(call, span)  # type: ignore[assignment]
             served.unary(call, raw)  # type: ignore[misc]
 
@@ -129,7 +129,7 @@ class _TracedCall(EndingCall):
 
     def fail(self, code: Code, message: str, *more: Any) -> None:
         if code in FAULTS and self._span.is_recording():
-            self._span.set_status(StatusCode.ERROR, message)
+            notify(self._span.set_status, StatusCode.ERROR, message)
         super().fail(code, message, *more)
 
 
