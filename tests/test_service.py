@@ -794,6 +794,24 @@ class DefragmentationTests(ServiceCase):
         self.assertEqual(3, etcd.member.store.count(b"a", b"z"))
 
     @inlineCallbacks
+    def test_right_after_compact(self) -> Any:
+        """Defragmentation waits for a running compaction, so the copy does not contain what that removes."""
+        etcd = yield self.started("--compaction-sleep-interval=200ms")
+        for _ in range(60):
+            yield put(etcd, b"k", b"v" * 50_000)
+        yield ask(etcd, "compaction", CompactionRequest(revision=60))
+        yield etcd.member.defragmentation.run()
+        self.assertLess(etcd.member.pending.size_bytes(), 1_000_000)
+
+    @inlineCallbacks
+    def test_limited_address_space(self) -> Any:
+        """With little address space, the quota stays below the map size and defragmentation still works."""
+        with mock.patch("twistedetcd.backends.lmdb._map_share_bytes", return_value=400 << 20):
+            etcd = yield self.started()
+            yield etcd.member.defragmentation.run()
+        self.assertEqual(300 << 20, etcd.member.quota.bytes_max)
+
+    @inlineCallbacks
     def test_at_the_start(self) -> Any:
         """A start may do it, if that frees enough."""
         etcd = yield self.started()

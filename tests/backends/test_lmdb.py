@@ -308,7 +308,7 @@ resource.setrlimit(resource.RLIMIT_AS, (16 << 30, 16 << 30))
 backends = [LMDBBackend(tempfile.mkdtemp(dir=sys.argv[1])) for _ in range(5)]
 for backend in backends:
     backend.write({b"key": {b"a": b"1"}})
-    print(backend.capacity_bytes)
+    print(backend.reduced_map_bytes)
 LMDBBackend(sys.argv[1], map_bytes=1 << 40)
 """
 

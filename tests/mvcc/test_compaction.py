@@ -8,6 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.mvcc.stores import Stack, run
 from twistedetcd.errors import BackendError, CompactedError, FutureRevisionError
+from twistedetcd.mvcc import pending
 from twistedetcd.mvcc.revision import parse
 from twistedetcd.schema import FINISHED_COMPACT, KEY, META, SCHEDULED_COMPACT
 
@@ -232,3 +233,21 @@ class RestartTests(CompactionCase):
             error = self.assertRaises(BackendError, stack.crash)
             self.assertIn("the store is damaged at record", str(error))
             self.assertNotIn("\n", str(error))
+
+
+class BackpressureTests(CompactionCase):
+    """A compaction does not outrun the backend."""
+
+    def test_waits_for_the_sealed_batch(self):
+        """With a backlog of removals, it pauses until the backend has committed."""
+        self.patch(pending, "REMOVALS_MAX", 3)
+        self.fill()
+        stack = self.stack
+        batch = stack.pending.seal()
+        work = stack.store.compact(16)
+        self.assertEqual(50, len(list(itertools.islice(work, 50))))
+        self.assertLess(stack.store.compacted, 10)
+        stack.backend.write(batch)
+        stack.pending.committed()
+        run(work)
+        self.assertEqual(10, stack.store.compacted)

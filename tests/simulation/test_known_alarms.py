@@ -133,6 +133,21 @@ class FullTests(AlarmScene):
         self.assertEqual({()}, self.alarms())
         self.assertEqual(1, len(self.hashes()))
 
+    def test_put_during_the_compaction(self) -> None:
+        """A put before the space is free is refused without a new alarm; filling up again raises one."""
+        self.fill()
+        deleted = self.done(pb.DeleteRangeRequest(key=b"f", range_end=b"g"))
+        view = self.assembly(self.leader).member.store.read()  # delays the compaction
+        self.done(pb.CompactionRequest(revision=deleted.header.revision))
+        self.disarm()
+        put = pb.PutRequest(key=b"k", value=bytes(10 * VALUE_BYTES))
+        self.assert_refused(NoSpaceError.message, put, self.leader)
+        view.end()
+        self.run_for(2.0)
+        self.done(put)
+        self.fill()
+        self.assertNotEqual({()}, self.alarms())
+
     def test_no_alarm_without_a_write(self) -> None:
         """A disarmed alarm returns with the next put, but not with a delete or a commit."""
         self.fill()

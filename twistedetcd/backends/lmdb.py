@@ -119,7 +119,7 @@ class LMDBBackend:
         read_only: Open an existing store without writing to any file.
 
     Attributes:
-        capacity_bytes: The size of the map if a lack of address space has reduced it, otherwise ``None``.
+        reduced_map_bytes: The size of the map if a lack of address space has reduced it, otherwise ``None``.
 
     Raises:
         BackendError: Locked by another process, not LMDB's format, or not readable.
@@ -129,12 +129,12 @@ class LMDBBackend:
 
     def __init__(self, directory: str, map_bytes: int | None = None, read_only: bool = False) -> None:
         path = os.path.join(directory, _FILE)
-        self.capacity_bytes = None
+        self.reduced_map_bytes = None
         if read_only:
             map_bytes = MAP_BYTES_MIN  # LMDB raises this to the size of the store.
         elif map_bytes is None:
             map_bytes = _default_map_bytes(path)
-            self.capacity_bytes = map_bytes if map_bytes < MAP_BYTES else None
+            self.reduced_map_bytes = map_bytes if map_bytes < MAP_BYTES else None
         self._lock = locked(os.path.join(directory, LOCK_FILE), path, shared=read_only)
         try:
             if not read_only:

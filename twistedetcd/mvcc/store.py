@@ -111,12 +111,6 @@ class Store:
             return None
         return revisions.main_of(scheduled)
 
-    @property
-    def reclaimed_revision(self) -> int:
-        """The revision of the last compaction whose removals are all committed; -1 if there is none."""
-        finished = self._pending.get_committed(META, FINISHED_COMPACT)
-        return revisions.main_of(finished) if finished else -1
-
     # Reading.
 
     def range(

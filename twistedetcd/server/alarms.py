@@ -13,8 +13,10 @@ from twisted.python.failure import Failure
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.alarms import CORRUPT, NOSPACE, Alarms, name_of
 from twistedetcd.errors import Code, EtcdError
+from twistedetcd.mvcc.pending import Pending
 from twistedetcd.pb.rpc_pb2 import AlarmRequest
 from twistedetcd.raft.types import NOBODY
+from twistedetcd.schema import FINISHED_COMPACT, META, SCHEDULED_COMPACT
 from twistedetcd.server.capabilities import Capabilities
 from twistedetcd.server.quota import Quota
 from twistedetcd.server.wait import Waiter
@@ -45,6 +47,7 @@ class Alarming:
         capabilities: An alarm is raised once all members know what it forbids.
         propose: Proposes a request of the member's own, whether or not there is a leader.
         quota: That of the member's store.
+        pending: Records the progress of compactions.
         disarms: Whether the alarm about it ends when there is room again.
     """
 
@@ -58,6 +61,7 @@ class Alarming:
         capabilities: Capabilities,
         propose: Callable[[str, Any, Waiter | None], None],
         quota: Quota,
+        pending: Pending,
         disarms: bool,
     ) -> None:
         self._now = now
@@ -66,12 +70,21 @@ class Alarming:
         self._capabilities = capabilities
         self._propose = propose
         self._quota = quota
+        self._pending = pending
+        self._awaited_compaction = b""
+        """The compact revision when NOSPACE was last disarmed, as stored: the encoding preserves order."""
         self._disarms = disarms
         self._known = {(alarm.alarm, alarm.memberID) for alarm in alarms.active()}
         self._asking: dict[_Asking, float] = {}
         """What was asked for, and until when it is not asked for again."""
         alarms.on_changed.append(self._changed)
-        quota.on_full.append(lambda: self.activate(NOSPACE, ourselves))
+        quota.on_full.append(self._quota_exceeded)
+
+    def _quota_exceeded(self) -> None:
+        # Compact returns before the space is free.  A client that retries a write in that interval must not
+        # bring back the alarm that the operator has just disarmed.
+        if (self._pending.get_committed(META, FINISHED_COMPACT) or b"") >= self._awaited_compaction:
+            self.activate(NOSPACE, self._id)
 
     def activate(self, kind: int, member: int) -> None:
         """Raise an alarm, unless it is active; if that fails, the next one who sees the cause tries again."""
@@ -116,6 +129,8 @@ class Alarming:
                 way_back=_way_back(kind, member),
             )
         for kind, member in sorted(self._known - active):
+            if kind == NOSPACE:
+                self._awaited_compaction = self._pending.get(META, SCHEDULED_COMPACT) or b""
             tell(self._log.info, "alarm disarmed", alarm=name_of(kind), member_id=f"{member:x}")
         self._known = active
 

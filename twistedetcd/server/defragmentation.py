@@ -76,6 +76,7 @@ class Defragmentation:
         backend: The engine.
         pending: The overlay over it.
         committer: Moves writes into it.
+        compacted: Fires once no compaction is running.
         replacement: Makes a new engine.
         alone: Runs what must not happen while a whole store comes or goes.
         run_in_writer: The engine's thread.
@@ -94,6 +95,7 @@ class Defragmentation:
         backend: Replaceable,
         pending: Pending,
         committer: Committer,
+        compacted: Callable[[], Deferred[None]],
         replacement: Callable[[], Replacement],
         alone: Callable[[Callable[[], Any]], Deferred[Any]],
         run_in_writer: RunInThread,
@@ -104,6 +106,7 @@ class Defragmentation:
         self._backend = backend
         self._pending = pending
         self._committer = committer
+        self._compacted = compacted
         self._replacement = replacement
         self._alone = alone
         self._run_in_writer = run_in_writer
@@ -146,6 +149,8 @@ class Defragmentation:
             done.callback(result)
 
     async def _run(self) -> None:
+        # Otherwise the copy would get the records that are about to be removed, and then their free pages.
+        await self._compacted()
         began, before = self._now(), self._pending.size_bytes()
         tell(self._log.info, "defragmenting", current_db_size_bytes=before)
         replacement = self._replacement()

@@ -199,6 +199,7 @@ class EtcdServer:
             self.clustering.capabilities,
             self.propose_own,
             quota,
+            pending,
             alarm_disarms,
         )
         self.corruption = Corruption(

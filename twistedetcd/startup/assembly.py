@@ -336,6 +336,11 @@ class Assembly:
                 quota=stated,
             )
             bytes_max = None
+        capacity = getattr(self._disk.backend.engine, "reduced_map_bytes", None)
+        if capacity is not None and (bytes_max or capacity) > capacity * 3 // 4:
+            # A full memory map stops the member, and even deleting and compacting need free pages.
+            stated = bytes_max = capacity * 3 // 4
+            self._log.warn("address space is limited; lowering the quota to {quota} bytes", quota=stated)
         return Quota(bytes_max, config.max_request_bytes, pending.size_in_use_bytes, stated)
 
     def _make_defragmentation(self) -> Defragmentation | None:
@@ -347,6 +352,7 @@ class Assembly:
             backend=disk.backend,
             pending=disk.pending,
             committer=self._committer,
+            compacted=self.member.compactions.idle,
             replacement=lambda: make(disk.engine_directory),
             alone=self._exchange.alone,
             run_in_writer=host.run_in_writer,
