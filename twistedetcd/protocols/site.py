@@ -229,7 +229,7 @@ class Request(SiteRequest):
             self.channel.read_or_not()
 
     def setHeader(self, name: Any, value: Any) -> None:
-        if name != b"Server":  # etcd does not send it
+        if name.lower() != b"server":  # etcd does not send it
             super().setHeader(name, value)
 
     def _refuse(self) -> None:
