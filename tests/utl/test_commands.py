@@ -106,6 +106,19 @@ class StatusTests(UtlCase):
             "mvcc: required revision has been compacted", self.refused("hashkv", self.saved, "--rev=5")
         )
 
+    def test_read_only(self) -> None:
+        """Commands that only read open no file of the data directory for writing."""
+        wal = f"{self.directory}/member/wal"
+        with mock.patch("os.open", wraps=os.open) as opened:
+            self.done("snapshot", "status", self.directory)
+            self.done("hashkv", self.directory)
+            self.done("export", f"{self.saved}.2", f"--data-dir={self.directory}")
+            self.done("recover", self.directory)
+            self.done("wal", "verify", wal)
+            self.done("wal", "dump", wal)
+        calls = [call.args for call in opened.call_args_list if f"{self.directory}/" in call.args[0]]
+        self.assertEqual({os.O_RDONLY}, {flags & os.O_ACCMODE for _, flags, *_ in calls})
+
     def test_changed_record(self) -> None:
         """A byte that was changed in a record is told in one sentence with the file's name."""
         with open(self.saved, "r+b") as file:

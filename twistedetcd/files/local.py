@@ -120,9 +120,11 @@ def _sync(descriptor: int) -> None:
 class LocalFiles:
     """Files of the operating system.  Every call may block; all of them may be made on any thread."""
 
+    _access = os.O_RDWR
+
     def open(self, path: str, create: bool = False) -> LocalFile:
         """See `IFiles.open`."""
-        flags = os.O_RDWR | os.O_CLOEXEC
+        flags = self._access | os.O_CLOEXEC
         if create:
             flags |= os.O_CREAT | os.O_EXCL
         return LocalFile(path, os.open(path, flags, FILE_MODE))
@@ -178,3 +180,9 @@ class LocalFiles:
                 os.fsync(descriptor)
         finally:
             os.close(descriptor)
+
+
+class ReadOnlyFiles(LocalFiles):
+    """Opens files without write access, so that they can be on a read-only file system."""
+
+    _access = os.O_RDONLY

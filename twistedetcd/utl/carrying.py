@@ -15,7 +15,7 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 
 from twistedetcd.commands.progress import Progress
 from twistedetcd.errors import MemberError, WALSnapshotError
-from twistedetcd.files.local import LocalFiles, naming
+from twistedetcd.files.local import LocalFiles, ReadOnlyFiles, naming
 from twistedetcd.interfaces import IBackend, IReadTransaction, Recovered
 from twistedetcd.pb.raft_internal_pb2 import EmptyResponse, InternalRaftRequest
 from twistedetcd.raft.changebytes import decode_change
@@ -175,7 +175,7 @@ def _complete_mark(backend: IBackend, index: int, snapshot: Snapshot, entries: S
 
 def _read_log(wal: str, snap: str) -> tuple[Snapshot, Recovered]:
     """Read a log from the newest snapshot on that it vouches for; nothing is changed."""
-    files = LocalFiles()
+    files = ReadOnlyFiles()
     vouched = vouched_snapshots(files, wal)
     snapshots = SnapshotFiles(files, snap)
     for index, term in [*(name for name in snapshots.list() if name in vouched), (0, 0)]:

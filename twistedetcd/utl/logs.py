@@ -10,7 +10,7 @@ from google.protobuf.message import DecodeError
 from twistedetcd.apply.request import decode
 from twistedetcd.apply.txn import requests_in
 from twistedetcd.errors import WALCorruptError, WALError, WALSnapshotError
-from twistedetcd.files.local import LocalFiles
+from twistedetcd.files.local import ReadOnlyFiles
 from twistedetcd.interfaces import Recovered
 from twistedetcd.raft.changebytes import decode_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry
@@ -62,7 +62,7 @@ def read_log(directory: str, start: int) -> Recovered:
         OSError: The disk refused.
     """
     check_there(directory)
-    files = LocalFiles()
+    files = ReadOnlyFiles()
     vouched = sorted(vouched_snapshots(files, directory)) or [(0, 0)]
     before = [one for one in vouched if one[0] < start]
     for index, term in [*before[-1:], *vouched[:-1]]:
