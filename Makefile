@@ -1,26 +1,26 @@
-# The one set of commands.  `make run` and `make test` install what they need into .venv, once.
+# Development commands; see `make help`. Targets install their dependencies into .venv on first use.
 
-# Debian's own Python, if it is ready for use: it is built with all optimisations, and others are often not.
+# Prefer Debian's Python if it can create a venv: unlike many other builds, it is fully optimized.
 PYTHON ?= $(shell /usr/bin/python3.11 -c 'import ensurepip, sys; print(sys.executable)' 2>/dev/null || echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 ifneq ($(findstring pypy,$(PYTHON)),)
-# "No" is 0 here.  pip would compile files that nobody needs, and Debian 13's PyPy ends at one of them.
+# 0 disables pip's byte-compilation, which crashes Debian 13's PyPy on a file that is never imported.
 export PIP_NO_COMPILE := 0
-# What is written in Rust comes ready-made, if not always for PyPy in the newest version.
+# Use wheels for the Rust packages, even if only an older version has one for PyPy.
 export PIP_ONLY_BINARY := bcrypt,cryptography
-# Where new objects begin: with more room, fewer are looked at again.
+# With a larger GC nursery, fewer objects survive a minor collection.
 export PYPY_GC_NURSERY ?= 64M
 endif
 
-# What to test.
+# The test package, module or case to run.
 T ?= tests
-# In how many processes: one if not given, because trial's workers hang when there is no test to run.
+# Number of test processes. The default is one, because trial's workers hang when there is no test to run.
 JOBS ?=
-# What to pass to `make run`, `make bench` and `make bench-raft`.
+# Extra arguments for run, bench, bench-raft, fuzz and simulate.
 ARGS ?=
-# How long each simulated cluster of `make fuzz-raft` is.
+# Simulation steps per seed in `make fuzz-raft`.
 STEPS ?= 1000
 
 # Commands that tests call, and the Debian package of each.
@@ -37,21 +37,21 @@ SECONDS ?= 60
 .DELETE_ON_ERROR:
 
 help:
-	@echo "make run [ARGS='--name=m1 ...']   a member on 127.0.0.1:2379, its data in default.etcd"
-	@echo "make test [T=tests.raft]          make check, then the tests"
-	@echo "make test-long                    the same, with those that take long"
-	@echo "make test-reactors                the tests of the protocols, on each of several reactors"
-	@echo "make check                        lint, format, types, and who imports whom"
-	@echo "make bench [ARGS=...]             how fast it is"
-	@echo "make bench-raft [ARGS=...]        what raft alone costs"
-	@echo "make fuzz [SECONDS=...]           what nobody would send, for so long to each parser"
-	@echo "make fuzz-raft [SEEDS=... STEPS=...]  simulated clusters of raft members, 2000 seeds of 1000 steps"
-	@echo "make fuzz-disk [SEEDS=500]        crash a member on a simulated disk"
-	@echo "make simulate [SEEDS=1-100 MEMBERS='3 5' SECONDS=60]  clusters of servers, in trouble"
-	@echo "make flags                        docs/flags.md, from the table of flags"
-	@echo "make errors                       docs/errors.md, from the classes of errors"
-	@echo "make docs                         the manual, in build/docs, with the reference of the API"
-	@echo "make proto                        twistedetcd/pb/*.proto -> *_pb2.py and *_pb2.pyi"
+	@echo "make run [ARGS='--name=m1 ...']   start a member on 127.0.0.1:2379 with data in default.etcd"
+	@echo "make test [T=tests.raft]          run make check, then the tests"
+	@echo "make test-long                    run make test, including the slow tests"
+	@echo "make test-reactors                run the protocol tests on each supported reactor"
+	@echo "make check                        check lint, formatting, types and import layering"
+	@echo "make bench [ARGS=...]             benchmark throughput and latency against etcd"
+	@echo "make bench-raft [ARGS=...]        benchmark the Raft core without I/O"
+	@echo "make fuzz [SECONDS=60]            fuzz each parser with malformed input"
+	@echo "make fuzz-raft [SEEDS=2000 STEPS=1000]  simulate Raft clusters with fault injection"
+	@echo "make fuzz-disk [SEEDS=500]        test crash recovery on a simulated disk"
+	@echo "make simulate [SEEDS=1-100 MEMBERS='3 5' SECONDS=60]  simulate full clusters with fault injection"
+	@echo "make flags                        regenerate docs/flags.md"
+	@echo "make errors                       regenerate docs/errors.md"
+	@echo "make docs                         build the manual and API reference in build/docs"
+	@echo "make proto                        regenerate *_pb2.py and *_pb2.pyi from twistedetcd/pb/*.proto"
 
 run: $(VENV)/run.stamp
 	$(BIN)/twistedetcd $(ARGS)
@@ -62,13 +62,13 @@ test: check tools
 test-long: export INTEROP_LONG = 1
 test-long: test
 
-# Strictness is in setup.cfg: --strict here would undo the exception that it makes for Twisted.
 test-reactors: $(VENV)/dev.stamp
 	@set -e; for reactor in $(REACTORS); do \
 	    echo "The $$reactor reactor:"; \
 	    $(BIN)/python -m twisted.trial --reactor=$$reactor --reporter=text tests.protocols; \
 	done
 
+# mypy's strictness is set in setup.cfg; --strict here would override the exception for Twisted.
 check: $(VENV)/dev.stamp
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
@@ -88,12 +88,12 @@ fuzz-raft: SEEDS ?= 2000
 fuzz-raft: $(VENV)/dev.stamp
 	$(BIN)/python -m twistedetcd.testing.raftsim --seeds 0..$$(($(SEEDS) - 1)) --steps $(STEPS)
 
-# Each seed is a member's five lives, and what a disk may do to it in between.
+# Each seed runs a member five times, with crashes and disk faults in between.
 fuzz-disk: SEEDS ?= 500
 fuzz-disk: $(VENV)/dev.stamp
 	SEEDS=$(SEEDS) $(BIN)/python -m twisted.trial tests.disk.test_lives
 
-# Each seed is a cluster with its clients, and what goes wrong.
+# Each seed determines a cluster, its client workload and the injected faults.
 simulate: SEEDS ?= 1-100
 simulate: MEMBERS ?= 3 5
 simulate: SECONDS = 60
@@ -109,7 +109,7 @@ flags: $(VENV)/dev.stamp
 errors: $(VENV)/dev.stamp
 	$(BIN)/python docs/errors.py > docs/errors.md
 
-# A warning of either is an error.
+# Sphinx and pydoctor warnings are errors.
 docs: $(VENV)/docs.stamp
 	$(BIN)/sphinx-build --quiet --fail-on-warning --keep-going --nitpicky --fresh-env --write-all \
 	    -d build/doctrees docs build/docs
@@ -130,7 +130,7 @@ $(VENV)/docs.stamp: setup.cfg pyproject.toml | $(BIN)/python
 	$(PIP) install --editable '.[docs]'
 	@touch $(VENV)/run.stamp $@
 
-# Debian's python3 has no ensurepip until python3-venv is there, and venv makes half a directory without it.
+# Debian's python3 lacks ensurepip without python3-venv, and venv would leave an incomplete directory.
 $(BIN)/python:
 	@$(PYTHON) -c 'import ensurepip' 2>/dev/null || \
 	if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
@@ -141,7 +141,7 @@ $(BIN)/python:
 	fi
 	$(PYTHON) -m venv --clear $(VENV)
 
-# Never fails: a test that needs a missing tool says so itself.
+# Best effort: each test reports the tools that it is missing.
 tools:
 	@missing=$$(for tool in $(TOOLS); do \
 	    command -v $${tool%%:*} >/dev/null || echo $${tool##*:}; \
@@ -150,11 +150,11 @@ tools:
 	    apt-get -qq update && $(APT) install $$missing && missing=; \
 	fi; \
 	if [ -n "$$missing" ]; then \
-	    echo "Some tests need Debian packages that are not here:" $$missing; \
+	    echo "Some tests need Debian packages that are not installed:" $$missing; \
 	fi
 	@$(BIN)/python -c 'import berkeleydb' 2>/dev/null || { \
 	    if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
 	        apt-get -qq update && $(APT) install gcc libdb5.3-dev python3-dev; \
 	    fi; \
-	    $(PIP) install --editable '.[berkeleydb]' || echo 'The tests of the backend berkeleydb are left out.'; \
+	    $(PIP) install --editable '.[berkeleydb]' || echo 'Skipping the berkeleydb backend tests.'; \
 	}

@@ -133,7 +133,7 @@ class JudgeTests(SynchronousTestCase):
 
     def test_short_answers(self) -> None:
         """Fewer bytes than the answers must have: some were errors."""
-        self.assertEqual(["the answers had 100 bytes, not 101"], judge(self.outcome(), 10, 0, 0, 101))
+        self.assertEqual(["the responses had 100 bytes, not 101"], judge(self.outcome(), 10, 0, 0, 101))
 
     def test_busy_generator(self) -> None:
         """One process above 70 % of a core is enough: its connection waited for it, not for the server."""
@@ -193,7 +193,7 @@ class MessagesTests(SynchronousTestCase):
         ]
         problems = [messages.range_problem(answer.SerializeToString(), [b"a"]) for answer in answers]
         self.assertEqual([False, True, True, True], [problem is not None for problem in problems])
-        self.assertEqual("the answer is not a RangeResponse", messages.range_problem(b"\xff", [b"a"]))
+        self.assertEqual("the response is not a RangeResponse", messages.range_problem(b"\xff", [b"a"]))
 
 
 class RowsTests(SynchronousTestCase):
@@ -709,7 +709,7 @@ class ProcessesTests(SynchronousTestCase):
             children.spawn(["true"])
             load = children.spawn(["sleep", "1000"])
             error = self.assertRaises(BenchError, children.finish, [load])
-        self.assertEqual("true ended while it was measured.", str(error))
+        self.assertEqual("true exited during the benchmark.", str(error))
 
     def test_failed_before(self) -> None:
         """One whose end was seen before is no reason to stop: a server that could not start is left out."""

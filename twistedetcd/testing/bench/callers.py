@@ -1,10 +1,11 @@
 """
-Calls a member as fast as one client can, and prints how many calls a second there were.
+Measure the throughput of one Python etcd client library.
 
     python callers.py CLIENT HOST:PORT SECONDS
 
-It is run as a file, by a Python that has the client: others of etcd need libraries that we do not go with.
-Each prints a list: gets one after the other, 500 at once; and the same of puts.
+This file runs as a script in the client's own virtual environment, because third-party clients have
+conflicting dependencies. It prints calls/s as a JSON list: sequential gets, 500 concurrent gets, sequential
+puts, 500 concurrent puts.
 """
 
 from __future__ import annotations
@@ -20,17 +21,17 @@ from typing import Any
 KEY, VALUE = b"bench/client", b"v" * 256
 AT_ONCE = (1, 500)
 BETWEEN = 10
-"""Calls between two looks at the clock."""
+"""Number of calls between deadline checks."""
 GARBAGE = 100_000
-"""Allocations between two looks for garbage, as with ``twistd etcd``; there is none that counts."""
+"""Garbage collection threshold, as in ``twistd etcd``; the calls create almost no cyclic garbage."""
 
 
 class Count:
     """
-    Calls made, up to a moment.
+    A counter of the calls completed before a deadline.
 
     Args:
-        seconds: How long they shall take.
+        seconds: Duration of the measurement.
     """
 
     def __init__(self, seconds: float) -> None:
@@ -40,16 +41,16 @@ class Count:
 
     @property
     def goes_on(self) -> bool:
-        """Whether there is time for another one."""
+        """Whether the deadline is still in the future."""
         return time.perf_counter() < self._until
 
     @property
     def rate(self) -> float:
-        """How many a second."""
+        """Throughput so far, in calls per second."""
         return self.calls / (time.perf_counter() - self._began)
 
     async def make(self, call: Callable[[], Any]) -> None:
-        """Make one after the other."""
+        """Repeat ``call`` sequentially until the deadline."""
         while self.goes_on:
             for _ in range(BETWEEN):
                 await call()
@@ -70,7 +71,7 @@ async def _rates(
 
 
 def ours(address: str, seconds: float, in_process: bool = False) -> None:
-    """The client of this package, over the network, or in the process of a member."""
+    """Benchmark this package's client, over the network or against an embedded member."""
     from twisted.internet.defer import Deferred, gatherResults
     from twisted.internet.task import react
 
@@ -103,7 +104,7 @@ def ours(address: str, seconds: float, in_process: bool = False) -> None:
 
 
 def aetcd(address: str, seconds: float) -> None:
-    """The client aetcd, on asyncio."""
+    """Benchmark the aetcd client on asyncio."""
     import asyncio
 
     import aetcd as package  # type: ignore[import-not-found]
@@ -117,7 +118,7 @@ def aetcd(address: str, seconds: float) -> None:
 
 
 def etcd3(address: str, seconds: float) -> None:
-    """The client etcd3, in threads."""
+    """Benchmark the etcd3 client, with one thread per concurrent call."""
     import etcd3 as package  # type: ignore[import-not-found]
 
     host, _, port = address.rpartition(":")

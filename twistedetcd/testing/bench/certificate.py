@@ -1,4 +1,4 @@
-"""A certificate for members on this machine, made anew for each measurement."""
+"""A temporary self-signed certificate for the TLS benchmarks."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Certificate(NamedTuple):
     key_file: str
 
     def trusting(self) -> ssl.SSLContext:
-        """What a client needs to trust a server with this certificate, and no other."""
+        """Return a client TLS context that trusts only this certificate."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_verify_locations(self.cert_file)
         context.set_alpn_protocols(["h2"])
@@ -30,7 +30,7 @@ class Certificate(NamedTuple):
 
 
 def make_certificate(directory: Path) -> Certificate:
-    """Write a certificate for 127.0.0.1 that has signed itself, and its key."""
+    """Write a self-signed certificate for 127.0.0.1 and its private key."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "twistedetcd bench")])
     now = datetime.now(UTC)

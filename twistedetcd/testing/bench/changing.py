@@ -1,8 +1,8 @@
 """
-Header blocks as Go's clients send them: every field that is new goes into the dynamic table.
+An HPACK encoder that, like Go clients, adds every new field to the dynamic table.
 
-A ``grpc-timeout`` that changes on every call then moves the table on every call, pushes the other fields out
-of it, and so no block is like the one before.  The rules are those of golang.org/x/net/http2/hpack.
+A ``grpc-timeout`` that changes on every call shifts the table and evicts other fields, so consecutive header
+blocks always differ. The indexing rules follow golang.org/x/net/http2/hpack.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from twistedetcd.protocols.hpack import Header
 
 TABLE_BYTES_MAX = 4096
 TIMEOUT_MICROSECONDS_MAX = 9_999_999
-TIMEOUTS = 900_000  # how many different ones there are
+TIMEOUTS = 900_000  # number of distinct values
 _STRIDE = 7919  # has no factor in common with TIMEOUTS
 _ENTRY_OVERHEAD = 32  # RFC 7541, 4.1
 
@@ -29,7 +29,7 @@ _huffman = HuffmanEncoder(REQUEST_CODES, REQUEST_CODES_LENGTH)
 
 
 class ChangingEncoder:
-    """One connection's encoding state."""
+    """The HPACK encoder state of one connection."""
 
     def __init__(self) -> None:
         self._entries: deque[tuple[Header, int]] = deque()  # oldest first, each with its number
@@ -39,7 +39,7 @@ class ChangingEncoder:
         self._bytes = 0
 
     def encode(self, headers: Sequence[Header]) -> bytes:
-        """The next header block of the connection."""
+        """Encode the connection's next header block."""
         return b"".join(map(self._field, headers))
 
     def _field(self, header: Header) -> bytes:
@@ -79,7 +79,7 @@ def _size(header: Header) -> int:
 
 
 def integer(value: int, bits: int, first: int) -> bytes:
-    """An integer with a prefix of so many bits (RFC 7541, 5.1); ``first`` fills the bits before it."""
+    """Encode an HPACK integer with a ``bits``-bit prefix (RFC 7541, 5.1); ``first`` sets the high bits."""
     limit = (1 << bits) - 1
     if value < limit:
         return bytes([first | value])
@@ -101,7 +101,7 @@ def _string(value: bytes) -> bytes:
 
 
 def timeouts() -> Iterator[bytes]:
-    """Values of ``grpc-timeout`` around ten seconds, none like one of those shortly before it."""
+    """Yield ``grpc-timeout`` values near ten seconds that repeat only after `TIMEOUTS` calls."""
     number = 0
     while True:
         yield b"%du" % (TIMEOUT_MICROSECONDS_MAX - number)

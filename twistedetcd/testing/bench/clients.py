@@ -1,4 +1,4 @@
-"""Measures the client of this package beside the other ones that Python has, all on a member of ours."""
+"""Compare this package's client with other Python etcd clients, against a twistedetcd member."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from twistedetcd.testing.bench import callers
 from twistedetcd.testing.bench.servers import Server
 
 OTHERS = {"aetcd": ["aetcd == 1.0.0"], "etcd3": ["etcd3 == 0.12.0", "protobuf < 3.21"]}
-"""What each needs, in an environment of its own."""
+"""The pip requirements of each third-party client, installed in separate virtual environments."""
 
 
 class ClientResult(NamedTuple):
-    """What one client does in a second; medians of all rounds."""
+    """One client's throughput in calls per second, as medians over all rounds."""
 
     name: str
     gets: float
@@ -32,14 +32,14 @@ def measure_clients(
     server: Server, directory: Path, rounds: int, seconds: float, tell: Callable[[str], None]
 ) -> list[ClientResult]:
     """
-    Measure them in turns.
+    Benchmark every client library once per round.
 
     Args:
-        server: What they call.
-        directory: For the environments of the others, and a member within the process.
-        rounds: How often.
-        seconds: How long each kind of call is made.
-        tell: Called with a line now and then.
+        server: The server that the clients call.
+        directory: Holds the virtual environments and the embedded member's data.
+        rounds: Number of rounds.
+        seconds: Duration of each workload.
+        tell: Receives progress messages.
     """
     pythons = {"twistedetcd": sys.executable, "in process": sys.executable}
     for name, needs in OTHERS.items():
@@ -50,7 +50,7 @@ def measure_clients(
             [pythons[name], "-m", "pip", "--quiet", "install", *needs], capture_output=True, text=True
         )
         if done.returncode:
-            tell(f"Left out: {name} cannot be installed: {done.stderr.strip().splitlines()[-1]}")
+            tell(f"Skipped: {name} cannot be installed: {done.stderr.strip().splitlines()[-1]}")
             del pythons[name]
     rates: dict[str, list[list[float]]] = {name: [] for name in pythons}
     for number in range(rounds):

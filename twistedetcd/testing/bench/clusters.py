@@ -1,7 +1,7 @@
 """
-Three members on this machine: which one leads, and how long writes fail after the leader is killed.
+Local three-member clusters and the leader failover benchmark.
 
-Members speak plain HTTP or TCP to each other, on the loopback interface; each has its store on the same disk.
+Peer traffic is unencrypted and uses the loopback interface. All members share one disk.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from twistedetcd.testing.bench.rows import PUT, LargeRow
 from twistedetcd.testing.bench.servers import READY_SECONDS_MAX, RETRY_SECONDS, Server, launch
 
 MEMBERS = 3
-PUT_SECONDS_MAX = 0.05  # of one try after the leader was killed
+PUT_SECONDS_MAX = 0.05  # timeout per attempt during failover
 PAUSE_SECONDS = 0.005  # between two tries
 RECOVERY_SECONDS_MAX = 60.0
 STATUS = "/etcdserverpb.Maintenance/Status"
@@ -31,28 +31,28 @@ STATUS = "/etcdserverpb.Maintenance/Status"
 
 @dataclass(frozen=True)
 class MemberServer(Server):
-    """One member of a cluster, which leads, or does not, as long as it is measured."""
+    """A cluster member that must keep its role, leader or follower, throughout a measurement."""
 
     leads: bool = False
 
     def problem(self) -> str | None:
-        """See `Server.problem`."""
+        """Return an error description if the member's role has changed, otherwise ``None``."""
         if _leads(self.client) == self.leads:
             return None
-        return "another member leads than before"
+        return "the leader changed during the run"
 
 
 class Cluster:
     """
-    Some members of one program that form a cluster.
+    A running cluster whose members all use the same server program.
 
     Args:
-        children: Takes the processes.
-        program: What they run.
-        directory: For their stores.
+        children: Owns the child processes.
+        program: The server program.
+        directory: Parent of the data directories.
 
     Raises:
-        BenchError: A member does not answer.
+        BenchError: A member does not become ready.
     """
 
     def __init__(self, children: Children, program: Program, directory: Path) -> None:
@@ -65,15 +65,15 @@ class Cluster:
 
     @property
     def ports(self) -> list[int]:
-        """Where the members serve clients."""
+        """The members' client ports."""
         return [place.port for place in self._places]
 
     def leader(self) -> int:
         """
-        The number of the member that leads; waits for it.
+        Wait for a leader and return its index in the member list.
 
         Raises:
-            BenchError: No member leads.
+            BenchError: No leader was elected in time.
         """
         end = time.monotonic() + READY_SECONDS_MAX
         while time.monotonic() < end:
@@ -81,10 +81,10 @@ class Cluster:
                 if _leads(member.client):
                     return number
             time.sleep(RETRY_SECONDS)
-        raise BenchError(f"{self.name}: nobody leads.")
+        raise BenchError(f"{self.name}: no leader was elected in time.")
 
     def server(self, *, leads: bool) -> MemberServer:
-        """Return the leader or a follower, with the processes of all members."""
+        """Return the leader or a follower; its CPU accounting covers all members."""
         leader = self.leader()
         member = self._members[leader if leads else (leader + 1) % MEMBERS]
         fellows = tuple(one.pid for one in self._members if one is not member)
@@ -99,17 +99,17 @@ class Cluster:
 
     def restart(self, number: int) -> None:
         """
-        Start a member again; it has what the others have when this returns.
+        Restart a member and wait until it has caught up.
 
         Raises:
-            BenchError: It does not answer.
+            BenchError: The member does not become ready.
         """
         # A linearizable read waits until all that was committed before it is applied there.
         self._members[number] = launch(self._children, self._program, self._places[number]).answering()
 
 
 def _leads(client: Client) -> bool:
-    """Whether a member says of itself that it leads."""
+    """Return whether the member reports itself as the leader."""
     answer = client.call(STATUS.encode(), rpc_pb2.StatusRequest().SerializeToString())
     status = rpc_pb2.StatusResponse.FromString(answer)
     return status.leader == status.header.member_id
@@ -118,13 +118,13 @@ def _leads(client: Client) -> bool:
 @dataclass(frozen=True)
 class Failover:
     """
-    The loss of leaders.
+    The benchmark of write downtime after the leader is killed.
 
     Attributes:
-        etcd: The one cluster.
-        ours: The other.
+        etcd: The baseline.
+        ours: The system under test.
         kills: How often the leader of each is killed.
-        tell: Called with a line now and then.
+        tell: Receives progress messages.
     """
 
     etcd: Cluster
@@ -134,7 +134,7 @@ class Failover:
 
     def measure(self, rows: Sequence[LargeRow]) -> list[LargeResult]:
         """
-        Kill leaders of both, in turns.
+        Kill the leader of each cluster alternately and record the failover times.
 
         Raises:
             BenchError: A cluster does not recover.
@@ -151,10 +151,10 @@ class Failover:
 
 def milliseconds(cluster: Cluster) -> float:
     """
-    Kill the leader; return how long it takes until a put is acknowledged.  All members run again in the end.
+    Kill the leader, time the wait for the next successful put, then restart the killed member.
 
     Raises:
-        BenchError: It does not recover.
+        BenchError: The cluster does not recover in time.
     """
     leader = cluster.leader()
     began = time.perf_counter()

@@ -1,4 +1,4 @@
-"""Measures a member with each storage engine that is installed, and each etcd with its own."""
+"""Compare every installed storage backend with etcd."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ PUTS, RANGES = (next(row for row in ROWS if row.name == name) for name in ("P1",
 
 
 class EngineResult(NamedTuple):
-    """What a member does with an engine."""
+    """Benchmark results for one storage backend."""
 
     name: str
     puts: float
-    """A second, as row P1; the median of all rounds, as the next one."""
+    """Median puts/s for workload P1."""
     ranges: float
-    """As row P3."""
+    """Median ranges/s for workload P3."""
     restart_seconds: float
-    """From the start of the process to the first answer."""
+    """Time from process start to the first response."""
     store_bytes: int
-    """What the store takes on the disk."""
+    """Disk space used by the database."""
 
 
 def with_engine(name: str) -> Program:
-    """Ours, with a storage engine."""
+    """Return the twistedetcd program configured with the named backend."""
     ours = our_program("")
 
     def words(place: Place) -> list[str]:
@@ -50,22 +50,22 @@ def measure_engines(
     tell: Callable[[str], None],
 ) -> list[EngineResult]:
     """
-    Measure them, one after the other, on stores of their own.
+    Benchmark each etcd and each backend in turn, in separate data directories.
 
     Args:
-        children: Has the servers.
-        etcds: Those to compare with, each with a name of its own.
-        directory: For the stores.
-        prepare: Returns what measures a server.
-        keys: In each store.
-        tell: Called with a line now and then.
+        children: Owns the child processes.
+        etcds: The etcd programs to compare with; their names must be distinct.
+        directory: Parent of the data directories.
+        prepare: Returns the benchmark runner for a server.
+        keys: Number of keys to preload.
+        tell: Receives progress messages.
     """
     results = []
     for program in (*etcds, *map(with_engine, sorted(found(IBackendFactory)))):
         try:
             server = start(children, program, directory)
         except BenchError as error:
-            tell(f"Left out: {error}")
+            tell(f"Skipped: {error}")
             continue
         tell(f"Putting {keys:,} keys into {program.name}.")
         work = prepare(server)
@@ -79,10 +79,10 @@ def measure_engines(
         server.client.close()
         children.end(server.pid)
         results.append(EngineResult(program.name, puts, ranges, server.start_seconds, size))
-        tell(f"{program.name}: {puts:,.0f} puts and {ranges:,.0f} ranges a second.")
+        tell(f"{program.name}: {puts:,.0f} puts/s, {ranges:,.0f} ranges/s.")
     return results
 
 
 def _size(files: Sequence[Path]) -> int:
-    """Bytes on the disk; LMDB's file is longer than that."""
+    """Return the disk space allocated to the files; LMDB's file is sparse."""
     return sum(file.stat().st_blocks * 512 for file in files if file.is_file())

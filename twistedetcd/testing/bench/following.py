@@ -1,5 +1,5 @@
 """
-Measures how soon a follower sends the event of a put at the leader, while many other clients put there.
+Measure the latency from a put at the leader to its watch event at a follower, under write load.
 
 One process puts and watches, so that one clock times both ends.
 """
@@ -21,23 +21,23 @@ from twistedetcd.testing.bench.watchers import Watchers
 from twistedetcd.testing.bench.watching import KEY, TAIL, Putter, WatchResult
 
 CONNECTIONS, STREAMS = 10, 50
-BEGUN_SECONDS = 0.3  # after which all other clients put
+BEGUN_SECONDS = 0.3  # time for the background load to start
 
 
 @dataclass(frozen=True)
 class Following:
     """
-    Two clusters, in turns.
+    The follower watch latency benchmark, alternating between two clusters.
 
     Attributes:
-        children: Takes the generators.
-        h2load: Where that is.
-        directory: For the request bodies.
-        etcd: The one.
-        ours: The other.
-        rounds: How often each is measured.
-        seconds: How long a run shall take.
-        tell: Called with a line now and then.
+        children: Owns the child processes.
+        h2load: The path of ``h2load``.
+        directory: Holds the request body files.
+        etcd: The baseline.
+        ours: The system under test.
+        rounds: Number of runs per cluster.
+        seconds: Target duration of each run.
+        tell: Receives progress messages.
     """
 
     children: Children
@@ -51,16 +51,16 @@ class Following:
 
     def measure(self, rows: Sequence[WatchRow]) -> list[WatchResult]:
         """
-        Measure some rows.
+        Run the given benchmarks and return their results.
 
         Raises:
-            BenchError: A cluster does not do what it should.
+            BenchError: A cluster fails or returns a wrong result.
         """
         results = {row: WatchResult(row) for row in rows}
         for number in range(self.rounds):
             pair = (self.etcd, self.ours)
             for cluster in pair if number % 2 == 0 else reversed(pair):
-                latencies = sorted(self._beside_others(cluster, results.values()))
+                latencies = sorted(self._latencies_under_load(cluster, results.values()))
                 middle, tail = statistics.median(latencies), latencies[int(TAIL * len(latencies))]
                 for row, seconds in ((AT_FOLLOWER, middle), (AT_FOLLOWER_TAIL, tail)):
                     if row in results:
@@ -69,8 +69,8 @@ class Following:
                 self.tell(f"F1, round {number + 1} of {self.rounds}, {cluster.name}: {shown}")
         return list(results.values())
 
-    def _beside_others(self, cluster: Cluster, results: Iterable[WatchResult]) -> list[float]:
-        """Seconds from each put to its event; a change of leaders makes the results invalid."""
+    def _latencies_under_load(self, cluster: Cluster, results: Iterable[WatchResult]) -> list[float]:
+        """Return put-to-event latencies in seconds under load; a leader change invalidates ``results``."""
         leader, follower = cluster.server(leads=True), cluster.server(leads=False)
         command = [
             self.h2load,
@@ -95,7 +95,7 @@ class Following:
 
 
 def put_to_event(put_at: int, watched_at: int, seconds: float) -> list[float]:
-    """Put at one port and wait for the event at another, again and again; return how long each took."""
+    """Repeatedly put at one port and wait for the event at another; return the latencies in seconds."""
     latencies: list[float] = []
     with closing(Watchers(watched_at, [[[KEY]]])) as watcher, closing(Putter(put_at)) as putter:
         events = watcher.events()

@@ -1,8 +1,8 @@
 """
 A load generator whose calls each carry a different ``grpc-timeout``; ``h2load`` cannot do that.
 
-A process reads jobs, each a line of JSON with the fields of `Job`.  For each it makes a connection and all
-frames, says ``ready``, waits for a line, sends, and writes its `Tally` as one line of JSON.
+The process reads one `Job` per line of stdin, as JSON. For each job it connects, builds all frames, prints
+``ready``, waits for a line, sends the requests, and prints its `Tally` as one line of JSON.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ READY = "ready\n"
 
 class Tally(NamedTuple):
     """
-    The result of one generator.
+    The totals that one load generator reports for a job.
 
     Attributes:
-        seconds: From the first byte sent to the last answer.
+        seconds: Time from the first byte sent to the last response.
         cpu_seconds: CPU time that the process used meanwhile.
         succeeded: Calls that ended with status 0.
-        data_bytes: Of all DATA frames received.
+        data_bytes: Total size of the DATA frames received.
     """
 
     seconds: float
@@ -40,14 +40,14 @@ class Tally(NamedTuple):
 
 class Job(NamedTuple):
     """
-    The task of one generator.
+    The workload for one load generator process.
 
     Attributes:
-        port: Of the server, on this machine.
-        path: Of the method.
+        port: The server's port on localhost.
+        path: The gRPC method path.
         message: The request in hexadecimal digits; the same for all calls.
         requests: How many calls to make.
-        streams: How many at a time.
+        streams: Number of concurrent calls.
     """
 
     port: int
@@ -61,7 +61,7 @@ class Blocks:
     """
     The header blocks of a connection's first requests; each has its own ``grpc-timeout``.
 
-    They are the same for every connection to one method of one server, so they are made once.
+    The blocks depend only on the server and method, so they are cached across connections.
     """
 
     def __init__(self, path: bytes, authority: bytes) -> None:
@@ -71,7 +71,7 @@ class Blocks:
         self._made: list[bytes] = []
 
     def first(self, count: int) -> list[bytes]:
-        """The blocks of the first ``count`` requests."""
+        """Return the header blocks of the first ``count`` requests."""
         while len(self._made) < count:
             timeout = (b"grpc-timeout", next(self._timeouts))
             self._made.append(self._encoder.encode([*self._headers, timeout]))
@@ -90,10 +90,10 @@ def run(client: Client, frames: list[bytes], body_bytes: int, streams: int) -> T
 
 def serve(prepare: Callable[[Job], Callable[[], Tally]]) -> None:
     """
-    Do the jobs that come, until there are no more.
+    Run jobs from stdin until end of file.
 
     Args:
-        prepare: Makes ready for a job, and returns what makes its load.
+        prepare: Sets up a job and returns the function that generates its load.
     """
     for line in iter(sys.stdin.readline, ""):
         make_load = prepare(Job(**json.loads(line)))

@@ -1,8 +1,8 @@
 """
-Measures a store of a million keys: its memory, its restart, and work on all of it beside other requests.
+Benchmarks on a million keys: memory, restart time, and put latency during bulk operations.
 
-Each work on the whole store runs while another client puts a small key every 10 ms; what counts is the
-slowest of those puts, and for a member of ours the longest turn of its reactor.
+During each bulk operation, a second client puts a small key every 10 ms. The result is the maximum put
+latency and, for twistedetcd, the longest reactor iteration.
 """
 
 from __future__ import annotations
@@ -57,13 +57,13 @@ HASH = "/etcdserverpb.Maintenance/HashKV"
 @dataclass
 class LargeResult:
     """
-    One row on both servers.
+    Both servers' results for a benchmark in which lower values are better.
 
     Attributes:
-        etcd: Its figures.
-        ours: Ours.
-        turn_ms: The longest turn of our reactor meanwhile, without its waits for the disk.
-        notes: Further facts: how long the work took, how many puts were refused, how long the disk took.
+        etcd: The samples from etcd.
+        ours: The samples from twistedetcd.
+        turn_ms: The longest reactor iteration, excluding fsync time.
+        notes: The operation's duration, the number of failed puts and the longest fsync.
         beside: The version of etcd, if there are several.
     """
 
@@ -76,7 +76,7 @@ class LargeResult:
 
     @property
     def ratio(self) -> float:
-        """Etcd's figure over ours: above 1 is better than etcd."""
+        """The median of etcd divided by that of twistedetcd; above 1, twistedetcd is better."""
         return statistics.median(self.etcd) / statistics.median(self.ours)
 
     @property
@@ -87,22 +87,22 @@ class LargeResult:
 
     @property
     def standing(self) -> tuple[bool, float]:
-        """The smaller it is, the less the result says for us: a turn too long is worse than any ratio."""
+        """Sort key that orders results worst first: by whether the goal is met, then by ratio."""
         return self.met, self.ratio
 
 
 @dataclass(frozen=True)
 class Large:
     """
-    Measures the rows about a large store on both servers.
+    The runner of the large-store benchmarks.
 
     Attributes:
-        children: Has the servers.
-        start_etcd: Starts it on the store it had before.
-        start_ours: Likewise; with its turns timed, into ``turns``.
-        turns: The file that our server writes its longest turn to; ``None`` if it does not.
-        keys: In the store.
-        tell: Called with a line now and then.
+        children: Owns the child processes.
+        start_etcd: Starts etcd, reusing its data directory.
+        start_ours: Starts twistedetcd, reusing its data directory.
+        turns: The file in which twistedetcd reports its longest reactor iteration, or ``None``.
+        keys: Number of keys to preload.
+        tell: Receives progress messages.
     """
 
     children: Children
@@ -114,10 +114,10 @@ class Large:
 
     def measure(self, rows: Sequence[LargeRow]) -> list[LargeResult]:
         """
-        Measure some rows, one server after the other.
+        Run the given benchmarks on etcd, then on twistedetcd.
 
         Raises:
-            BenchError: A server does not do what it should.
+            BenchError: A server fails or returns a wrong result.
         """
         results = {row: LargeResult(row) for row in rows}
         for name, start in (("etcd", self.start_etcd), ("ours", self.start_ours)):
@@ -170,20 +170,20 @@ class Large:
             seconds = time.monotonic() - began
             puts.stop()
         figures(result, server).append(max(puts.milliseconds, default=0.0))
-        note = f"{server.name}: the work took {seconds:.1f} s"
+        note = f"{server.name}: the operation took {seconds:.1f} s"
         if puts.refused:
             note += f", {puts.refused} puts refused"
         times = self._longest_times(server)
         if times is not None:
             result.turn_ms, sync_ms = times
-            note += f", a turn waited for the disk for up to {sync_ms:.0f} ms"
+            note += f", fsync blocked the reactor for up to {sync_ms:.0f} ms"
         result.notes.append(note)
 
     def _longest_times(self, server: Server) -> tuple[float, float] | None:
         """
-        The longest turn since the last time that this was asked, and a turn's longest wait for the disk.
+        Return the longest reactor iteration and the longest fsync since the previous call, in ms.
 
-        In ms; ``None`` if the server is not ours.
+        Return ``None`` if the server is not instrumented.
         """
         if server.name != "ours" or self.turns is None:
             return None
@@ -192,18 +192,18 @@ class Large:
         end = time.monotonic() + WORK_SECONDS_MAX
         while not self.turns.exists():
             if time.monotonic() > end:
-                raise BenchError("Our server does not tell its longest turn.")
+                raise BenchError("Timed out waiting for twistedetcd to report its reactor timings.")
             time.sleep(POLL_SECONDS)
         turn, sync = map(float, self.turns.read_text().split())
         return turn * 1000, sync * 1000
 
-    # The works.  Each returns when the server has done it.
+    # Bulk operations. Each blocks until the server has finished.
 
     def _big_range(self, server: Server) -> None:
         request = rpc_pb2.RangeRequest(key=messages.key(0), range_end=messages.key(self.keys // 10))
         answer = rpc_pb2.RangeResponse.FromString(self._call(server, RANGE, request))
         if len(answer.kvs) != self.keys // 10:
-            raise BenchError(f"{server.name}: the range answered with {len(answer.kvs):,} keys.")
+            raise BenchError(f"{server.name}: the range unexpectedly returned {len(answer.kvs):,} keys.")
 
     def _hash(self, server: Server) -> None:
         self._call(server, HASH, rpc_pb2.HashKVRequest())
@@ -213,12 +213,12 @@ class Large:
         try:
             self._call(server, DELETE, rpc_pb2.DeleteRangeRequest(key=first, range_end=last))
         except CallError:
-            # It took longer than a request may wait, and goes on.
+            # The request timed out, but the server is still deleting.
             count = rpc_pb2.RangeRequest(key=first, range_end=last, count_only=True, serializable=True)
             end = time.monotonic() + WORK_SECONDS_MAX
             while rpc_pb2.RangeResponse.FromString(self._call(server, RANGE, count)).count:
                 if time.monotonic() > end:
-                    raise BenchError(f"{server.name}: the keys are still there.") from None
+                    raise BenchError(f"{server.name}: the bulk delete timed out.") from None
                 time.sleep(POLL_SECONDS)
 
     def _compact(self, server: Server) -> None:
@@ -226,7 +226,7 @@ class Large:
         self._call(server, COMPACT, request)
 
     def _lease(self, server: Server) -> None:
-        """Put a fifth as many keys anew, with a lease."""
+        """Rewrite a fifth of the keys, attached to one lease."""
         self._call(server, GRANT, rpc_pb2.LeaseGrantRequest(ID=LEASE_ID, TTL=messages.LEASE_SECONDS))
         for _ in server.client.call_each(TXN.encode(), list(messages.filling(self.keys // 5, LEASE_ID))):
             pass
@@ -237,7 +237,7 @@ class Large:
         count = rpc_pb2.RangeRequest(key=messages.key(0), range_end=messages.key(self.keys), count_only=True)
         left = rpc_pb2.RangeResponse.FromString(self._call(server, RANGE, count)).count
         if left > self.keys - self.keys // 5:
-            raise BenchError(f"{server.name}: {left:,} keys are there after the revoke.")
+            raise BenchError(f"{server.name}: {left:,} keys remain after the lease was revoked.")
 
     def _call(self, server: Server, path: str, request: Message) -> bytes:
         client = Client(server.port, WORK_SECONDS_MAX)
@@ -248,7 +248,7 @@ class Large:
 
 
 def put_singly(server: Server, keys: int) -> None:
-    """Put so many keys, each with a call of its own, as clients do: the log has an entry for each."""
+    """Put ``keys`` keys in separate requests, so that each has its own WAL entry."""
     for start in range(0, keys, FILL_AT_ONCE):
         count = min(FILL_AT_ONCE, keys - start)
         puts = [messages.put(messages.key(number)) for number in range(start, start + count)]
@@ -258,17 +258,17 @@ def put_singly(server: Server, keys: int) -> None:
 
 
 def figures(result: LargeResult, server: Server) -> list[float]:
-    """Return the list for a server's figures."""
+    """Return the list in ``result`` that holds this server's samples."""
     return result.etcd if server.name == "etcd" else result.ours
 
 
 class SmallPuts:
     """
-    A client that puts a small key now and then.
+    A background client that samples latency by putting a small key at a fixed interval.
 
     Attributes:
-        milliseconds: How long each put took, from when it was due.
-        refused: How many were answered with an error.
+        milliseconds: The latency of each put, measured from its scheduled time.
+        refused: Number of puts that failed.
     """
 
     def __init__(self, port: int) -> None:
@@ -282,7 +282,7 @@ class SmallPuts:
         self._thread.start()
 
     def stop(self) -> None:
-        """Stop after the put that is on its way."""
+        """Wait for the put in flight, then stop the client."""
         self._stopping = True
         self._thread.join()
         self._client.close()

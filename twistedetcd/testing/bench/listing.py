@@ -1,10 +1,10 @@
 """
-A load generator that lists pods as Kubernetes does, page after page; see `pods`.
+A load generator for paginated Kubernetes pod lists; see `pods`.
 
-A process reads jobs as `twistedetcd.testing.bench.generator` does; ``message`` asks for the first page, and
-``requests`` is the number of whole lists.  The first list is looked through before the time begins.  Then a
-key is put, since somebody always writes: all pages but the first are read at an earlier revision.
-Each list that is measured must have the same bytes.
+Jobs are read as in `twistedetcd.testing.bench.generator`: ``message`` requests the first page, and
+``requests`` counts complete lists. Before timing starts, one list is validated and a key is put, so that
+pages after the first are read at a past revision, as in a busy cluster. All measured lists must be
+byte-identical.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from twistedetcd.testing.bench.rows import PUT
 
 def pages(client: Client, path: bytes, first: bytes) -> list[tuple[bytes, bytes]]:
     """
-    List all pods once; return the request for each page and its answer.
+    List all pods once and return each page's request and response.
 
     Raises:
-        ServerFaultError: A page is not what it should be.
+        ServerFaultError: A page has the wrong contents.
     """
     found: list[tuple[bytes, bytes]] = []
     request, revision, more = first, 0, True
@@ -43,12 +43,12 @@ def pages(client: Client, path: bytes, first: bytes) -> list[tuple[bytes, bytes]
 
 
 def kvs(response: bytes) -> Any:
-    """What is on a page."""
+    """Return the key-value pairs of a serialized RangeResponse."""
     return RangeResponse.FromString(response).kvs
 
 
 def prepare(job: Job) -> Callable[[], Tally]:
-    """Learn what a list has to hold."""
+    """Record the expected pages and return the function that runs the job."""
     path, client = job.path.encode(), Client(job.port)
     listed = pages(client, path, bytes.fromhex(job.message))
     client.call(PUT.encode(), PutRequest(key=b"later").SerializeToString())

@@ -1,4 +1,4 @@
-"""Load on one server: a process for each connection, and what all of them together measured."""
+"""Run one load generator process per connection and aggregate the results."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _DATA = re.compile(r"^traffic: .*\((\d+)\) data$", re.MULTILINE)
 
 
 class H2loadReport(NamedTuple):
-    """What ``h2load`` printed of itself."""
+    """The totals from ``h2load``'s summary."""
 
     succeeded: int
     data_bytes: int
@@ -30,14 +30,14 @@ class H2loadReport(NamedTuple):
 @dataclass(frozen=True)
 class Outcome:
     """
-    The result of a load.
+    The combined result of all load generators in one run.
 
     Attributes:
         seconds: From the start of the first generator to the end of the last.
         succeeded: Calls answered with HTTP 200 (``h2load``) or status 0 (our own generator).
-        data_bytes: Of all DATA frames received.
+        data_bytes: Total size of the DATA frames received.
         core_shares: CPU time over run time of each generator process.
-        cpu_seconds: Of all generator processes.
+        cpu_seconds: Total CPU time of the generator processes.
     """
 
     seconds: float
@@ -52,7 +52,7 @@ def parse_h2load(text: str) -> H2loadReport:
     Read the summary that ``h2load`` prints at its end.
 
     Raises:
-        BenchError: There is none.
+        BenchError: The output contains no summary.
     """
     succeeded, data = _SUCCEEDED.search(text), _DATA.search(text)
     if succeeded is None or data is None:
@@ -75,17 +75,17 @@ def h2load(
     Run one ``h2load`` for each body.
 
     Args:
-        children: Kills them if we are interrupted.
+        children: Owns the child processes.
         tool: The path of ``h2load``.
         url: Server and path.
         bodies: Each holds one request message with its gRPC prefix, or as JSON.
-        requests: Of each process.
-        streams: Of each process, at a time.
-        token: A user's, unless it is empty.
-        as_json: Whether to speak HTTP/1.1, where each request under way has a connection of its own.
+        requests: Requests per process.
+        streams: Concurrent requests per process.
+        token: The authentication token, or empty for none.
+        as_json: Send JSON over HTTP/1.1, with one connection per concurrent request.
 
     Raises:
-        BenchError: One of them ended without a summary.
+        BenchError: A process exited without printing a summary.
     """
     command = [tool, "-n", str(requests), "-N", str(INACTIVITY_SECONDS_MAX)]
     if as_json:
@@ -113,11 +113,11 @@ def h2load(
 
 class Generators:
     """
-    Our own generators, one process for each connection; they stay for the next load.
+    A pool of custom load generator processes, one per connection, reused across runs.
 
     Args:
-        children: Takes the processes.
-        module: What they run.
+        children: Owns the child processes.
+        module: Name of the generator module in this package.
     """
 
     def __init__(self, children: Children, module: str = "generator") -> None:
@@ -127,23 +127,23 @@ class Generators:
 
     def run(self, port: int, path: str, messages: Sequence[bytes], requests: int, streams: int) -> Outcome:
         """
-        One connection for each message; all start at once when the last has made its frames.
+        Run one generator per message, starting them together once all are ready.
 
         Raises:
-            BenchError: One of them failed.
+            BenchError: A generator failed.
         """
         while len(self._processes) < len(messages):
             command = [sys.executable, "-m", self._module]
             self._processes.append(self._children.spawn(command, stdin=subprocess.PIPE))
         processes = self._processes[: len(messages)]
         for process, message in zip(processes, messages, strict=True):
-            _say(process, json.dumps(Job(port, path, message.hex(), requests, streams)._asdict()))
+            _write_line(process, json.dumps(Job(port, path, message.hex(), requests, streams)._asdict()))
         for process in processes:
-            if (line := _hear(process)) != READY:
+            if (line := _read_line(process)) != READY:
                 raise BenchError(f"The generator failed: {line}{_rest(process)}")
         began = time.perf_counter()
         for process in processes:
-            _say(process, "")
+            _write_line(process, "")
         tallies = [self._tally(process) for process in processes]
         return Outcome(
             time.perf_counter() - began,
@@ -154,26 +154,26 @@ class Generators:
         )
 
     def _tally(self, process: subprocess.Popen[bytes]) -> Tally:
-        line = _hear(process)
+        line = _read_line(process)
         try:
             return Tally(**json.loads(line))
         except (ValueError, TypeError) as error:
             raise BenchError(f"The generator failed: {line}{_rest(process)}") from error
 
 
-def _say(process: subprocess.Popen[bytes], line: str) -> None:
+def _write_line(process: subprocess.Popen[bytes], line: str) -> None:
     assert process.stdin is not None, "a pipe was asked for"
     process.stdin.write(line.encode() + b"\n")
     process.stdin.flush()
 
 
-def _hear(process: subprocess.Popen[bytes]) -> str:
+def _read_line(process: subprocess.Popen[bytes]) -> str:
     assert process.stdout is not None, "spawn() gives a pipe"
     return process.stdout.readline().decode(errors="replace")
 
 
 def _rest(process: subprocess.Popen[bytes]) -> str:
-    """The last line of a process that failed: what went wrong."""
+    """Kill a failed generator and return its last line of output."""
     process.kill()
     assert process.stdout is not None, "spawn() gives a pipe"
     lines = process.stdout.read().decode(errors="replace").strip().splitlines()

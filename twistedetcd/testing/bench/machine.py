@@ -1,4 +1,4 @@
-"""The machine that the figures were taken on: they mean little elsewhere."""
+"""Describe the benchmark host, since results are comparable only on the same machine."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ SYNC_BYTES = 4096
 
 def facts(directory: Path) -> dict[str, str | int | float]:
     """
-    The machine and what runs on it.
+    Return the host's hardware details, fsync latency and software versions.
 
     Args:
-        directory: On the disk to be measured.
+        directory: A directory on the disk to measure.
     """
     return {
         "cpu": cpu_model(_read("/proc/cpuinfo")),
@@ -37,7 +37,7 @@ def facts(directory: Path) -> dict[str, str | int | float]:
 
 
 def fdatasync_microseconds(directory: Path) -> float:
-    """The median time to append a block to a file and to make it durable."""
+    """Return the median latency of appending a block to a file and calling ``fdatasync``."""
     path = directory / "fdatasync"
     block = b"\0" * SYNC_BYTES
     times = []
@@ -52,7 +52,7 @@ def fdatasync_microseconds(directory: Path) -> float:
 
 
 def cpu_model(text: str) -> str:
-    """The processor's name from the text of ``/proc/cpuinfo``."""
+    """Return the CPU model, given the contents of ``/proc/cpuinfo``."""
     for line in text.splitlines():
         name, _, value = line.partition(":")
         if name.strip() == "model name":
@@ -61,7 +61,7 @@ def cpu_model(text: str) -> str:
 
 
 def filesystem(text: str, directory: Path) -> str:
-    """The kind of file system that a directory is on, from the text of ``/proc/mounts``."""
+    """Return a directory's file system type, given the contents of ``/proc/mounts``."""
     best, kind = -1, "unknown"
     for line in text.splitlines():
         _, place, name, *_ = line.split(" ")

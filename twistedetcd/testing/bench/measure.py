@@ -1,9 +1,9 @@
 """
-One row on both servers: fill the store, make the bodies, run the load, decide whether the run counts.
+Run and validate a throughput benchmark on both servers.
 
-A run counts if every call succeeded, if the store's revision grew by exactly the number of writes, if what a
-range answers was compared with what was put and every answer was as long, and if no generator process used
-more than `CORE_SHARE_MAX` of a core: then the generator would have been measured, not the server.
+A run is valid if every call succeeded, the revision grew by exactly the number of writes, and reads returned
+as many bytes as a verified sample response implies. No generator process may use more than `CORE_SHARE_MAX`
+of a core, or it could be the bottleneck.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ from twistedetcd.testing.bench.rows import (
 from twistedetcd.testing.bench.servers import Server
 
 CORE_SHARE_MAX = 0.7
-WARM_UP_ROUND = 49  # its keys are its own
+WARM_UP_ROUND = 49  # a separate round number gives the warm-up its own keys
 HOT_CONNECTIONS, HOT_STREAMS = 10, 50
-# Requests of the run before the warm-up, by calls in flight; a list of pods is long.
+# Size of the calibration run, by calls in flight. Pod lists are slow, so they get fewer requests.
 _FIRST_GUESS = {1: 400, 8: 400, 50: 400, 500: 4000}
 _FIRST_LISTS = 2
 
@@ -43,15 +43,15 @@ _FIRST_LISTS = 2
 @dataclass(frozen=True)
 class Run:
     """
-    One row on one server, once.
+    The measurements from one run of a workload on one server.
 
     Attributes:
-        requests: How many were made.
-        seconds: How long that took.
-        server_cpu_seconds: CPU time of the server meanwhile, what it finished in the background included.
-        generator_core_share: Of the busiest generator process: its CPU time over its run time.
+        requests: Number of requests sent.
+        seconds: Duration of the run.
+        server_cpu_seconds: The server's CPU time, including background work just after the run.
+        generator_core_share: CPU utilization of the busiest generator process.
         generator_cpu_seconds: CPU time of all generator processes.
-        problems: Why the run does not count; empty if it does.
+        problems: Reasons why the run is invalid; empty if it is valid.
     """
 
     requests: int
@@ -79,7 +79,7 @@ def _shown(run: Run) -> str:
 @dataclass
 class Result:
     """
-    All rounds of one row; the runs of one round have the same place in both lists.
+    All runs of one workload on both servers, indexed by round.
 
     Attributes:
         beside: The version of etcd, if there are several.
@@ -92,22 +92,22 @@ class Result:
 
     @property
     def ratios(self) -> list[float]:
-        """Ours over etcd's rate, for each round."""
+        """The throughput of twistedetcd divided by that of etcd, for each round."""
         return [ours.rate / etcd.rate for etcd, ours in zip(self.etcd, self.ours, strict=True)]
 
     @property
     def ratio(self) -> float:
-        """The median of all rounds."""
+        """The median throughput ratio over all rounds."""
         return statistics.median(self.ratios)
 
     @property
     def standing(self) -> tuple[bool, float]:
-        """The smaller it is, the less the result says for us: one that does not count says nothing."""
+        """Sort key that orders results worst first: invalid results, then by ratio."""
         return not self.problems, self.ratio
 
     @property
     def problems(self) -> list[str]:
-        """Why the row is invalid, each reason once."""
+        """The distinct reasons why this result is invalid."""
         named = [("etcd", run) for run in self.etcd] + [("ours", run) for run in self.ours]
         return list(dict.fromkeys(f"{name}: {text}" for name, run in named for text in run.problems))
 
@@ -115,20 +115,20 @@ class Result:
 @dataclass(frozen=True)
 class Bench:
     """
-    Measures rows on both servers.
+    The runner of throughput benchmarks on a pair of servers.
 
     Attributes:
-        children: Takes the generators.
-        generators: Our own, by their modules; begun when they are needed.
-        h2load: Where the other one is.
-        directory: For the request bodies.
-        etcd: The one.
-        ours: The other.
-        rounds: How often each row is measured on each.
-        seconds: How long a run shall take.
-        requests: How many requests a run shall make instead, unless 0.
-        warm_up: For how many seconds the requests of a row are made before its first run.
-        tell: Called with a line now and then.
+        children: Owns the child processes.
+        generators: Custom load generators by module name, started on demand.
+        h2load: The path of ``h2load``.
+        directory: Holds the request body files.
+        etcd: The baseline.
+        ours: The system under test.
+        rounds: Number of runs per workload and server.
+        seconds: Target duration of each run.
+        requests: Requests per run; overrides ``seconds`` unless 0.
+        warm_up: Warm-up time per workload, in seconds.
+        tell: Receives progress messages.
     """
 
     children: Children
@@ -145,11 +145,11 @@ class Bench:
 
     @property
     def _servers(self) -> list[Server]:
-        """Both, or the one that is alone."""
+        """The distinct servers under test; ``etcd`` and ``ours`` may be the same."""
         return [self.etcd, self.ours] if self.ours is not self.etcd else [self.ours]
 
     def rate(self, row: Row, server: Server) -> float:
-        """Measure a row on one server; the median of all rounds."""
+        """Run a workload on one server and return its median requests per second."""
         rates = [self._warm_up(row, server)]
         for number in range(self.rounds):
             rates.append(self.run(row, server, number, self._count(row, rates[-1], self.seconds)).rate)
@@ -157,15 +157,15 @@ class Bench:
 
     def fill(self, keys: int) -> None:
         """
-        Put that many keys into each store.
+        Preload each server with ``keys`` keys.
 
         Raises:
-            BenchError: The revision says otherwise.
+            BenchError: The revision did not grow by the number of writes.
         """
         self._put_all(list(messages.filling(keys)))
 
     def add_pods(self) -> None:
-        """As `fill`, with the pods that are listed."""
+        """Preload each server with the pods for the Kubernetes list workload."""
         self._put_all(list(pods.filling()))
 
     def _put_all(self, requests: Sequence[bytes]) -> None:
@@ -180,10 +180,10 @@ class Bench:
 
     def heat(self, revisions: int) -> None:
         """
-        Give the hot key that many revisions on both.
+        Write the hot key ``revisions`` times on both servers.
 
         Raises:
-            BenchError: The revision says otherwise.
+            BenchError: The revision did not grow by the number of writes.
         """
         bodies = self._bodies([messages.put(messages.HOT_KEY)] * HOT_CONNECTIONS)
         for server in (self.etcd, self.ours):
@@ -194,14 +194,14 @@ class Bench:
                 raise BenchError(f"{server.name}: the hot key's revision grew by {grown}, not {revisions}.")
 
     def log_in(self) -> None:
-        """Switch authentication on, and go on as root."""
+        """Enable authentication on both servers and authenticate as root."""
         for server in (self.etcd, self.ours):
             for method, request in messages.beginning_users():
                 answer = server.client.call(f"/etcdserverpb.Auth/{method}".encode(), request)
             server.client.token = messages.token_of(answer)
 
     def measure(self, row: Row) -> Result:
-        """Measure a row; the two take turns, and take turns in being first."""
+        """Run a workload on both servers, alternating which goes first in each round."""
         result = Result(row)
         rates: dict[str, float] = {}
         for server in (self.etcd, self.ours):
@@ -219,7 +219,7 @@ class Bench:
         return result
 
     def _warm_up(self, row: Row, server: Server) -> float:
-        """Two short runs that do not count; returns the rate."""
+        """Run the unreported calibration and warm-up, and return the observed requests per second."""
         guess = _FIRST_LISTS if row.message is pods.first_page else _FIRST_GUESS[row.in_flight]
         rate = self.run(row, server, WARM_UP_ROUND, guess).rate
         if self.requests:
@@ -227,18 +227,18 @@ class Bench:
         return self.run(row, server, WARM_UP_ROUND, self._count(row, rate, self.warm_up)).rate
 
     def _count(self, row: Row, rate: float, seconds: float) -> int:
-        """Requests of a run: a multiple of the connections, and all streams of each are used."""
+        """Return a run's request count: a multiple of the connections, with at least one per stream."""
         count = self.requests or round(rate * seconds)
         return max(count // row.connections, row.streams) * row.connections
 
     def run(self, row: Row, server: Server, number: int, count: int) -> Run:
         """
-        Run a row once.
+        Run a workload once and validate the outcome.
 
         Args:
-            row: Which.
-            server: On which server.
-            number: The round; decides the keys.
+            row: The workload.
+            server: The server under test.
+            number: The round number, which selects the keys.
             count: How many requests; a multiple of the row's connections.
         """
         keys = [row.key(number, connection) for connection in range(row.connections)]
@@ -295,7 +295,7 @@ class Bench:
         Revoke the leases of `_grant`.
 
         Raises:
-            CallError: A lease is not there: it ended while it was kept alive.
+            CallError: A lease expired despite its keepalives.
         """
         ids = [lease_id for key in keys for lease_id in messages.own_leases(key, streams)]
         requests = [LeaseRevokeRequest(ID=lease_id).SerializeToString() for lease_id in ids]
@@ -303,7 +303,7 @@ class Bench:
             pass
 
     def _bodies(self, requests: Sequence[bytes]) -> list[Path]:
-        """The requests as files, each with gRPC's prefix."""
+        """Write each request to a file with its gRPC length prefix and return the paths."""
         return self._files([b"\0" + len(request).to_bytes(4, "big") + request for request in requests])
 
     def _files(self, bodies: Sequence[bytes]) -> list[Path]:
@@ -316,20 +316,20 @@ class Bench:
 
 
 def as_json(path: str, request: bytes) -> bytes:
-    """A request to a method as the gateway wants it."""
+    """Convert a serialized protobuf request to the JSON gateway's format."""
     return MessageToJson(METHODS[path].request.FromString(request), indent=None).encode()
 
 
 def judge(outcome: load.Outcome, count: int, grown: int, writes: int, answer_bytes: int) -> list[str]:
     """
-    Why a run does not count.
+    Return the reasons why a run is invalid, if any.
 
     Args:
-        outcome: What the generators saw.
-        count: How many requests they were told to make.
-        grown: By how much the store's revision grew.
-        writes: By how much it had to.
-        answer_bytes: The least that all answers together have.
+        outcome: The generators' totals.
+        count: Expected number of requests.
+        grown: Observed increase of the store revision.
+        writes: Expected increase of the store revision.
+        answer_bytes: Minimum total size of the responses.
     """
     problems = []
     if outcome.succeeded != count:
@@ -337,7 +337,7 @@ def judge(outcome: load.Outcome, count: int, grown: int, writes: int, answer_byt
     if grown != writes:
         problems.append(f"the revision grew by {grown}, not {writes}")
     if outcome.data_bytes < answer_bytes:
-        problems.append(f"the answers had {outcome.data_bytes} bytes, not {answer_bytes}")
+        problems.append(f"the responses had {outcome.data_bytes} bytes, not {answer_bytes}")
     if max(outcome.core_shares) > CORE_SHARE_MAX:
         problems.append("generator")
     return problems

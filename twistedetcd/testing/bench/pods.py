@@ -1,8 +1,7 @@
 """
-The pods of a Kubernetes cluster: how its API server updates, watches and lists them in etcd.
+Requests that imitate how the Kubernetes API server updates, watches and lists pods.
 
-It puts an object only if nobody has since it was read, watches all objects of one kind, and lists them in
-pages that show one revision.
+It updates objects by compare-and-swap, watches all objects of a kind, and paginates lists at one revision.
 """
 
 from __future__ import annotations
@@ -25,17 +24,17 @@ from twistedetcd.pb.rpc_pb2 import (
 PODS, PODS_END = b"/registry/pods/", b"/registry/pods0"
 UPDATED, LISTED, LISTED_END = PODS + b"updated/", PODS + b"listed/", PODS + b"listed0"
 VALUE = random.Random(1024).randbytes(1024)
-COUNT, PAGE = 10_000, 500  # of the listed ones, and how many are asked for at once
-_FILLED_AT_ONCE = 40  # their transaction fits the window that a stream begins with
+COUNT, PAGE = 10_000, 500  # pods per list and per page
+_FILLED_AT_ONCE = 40  # keeps a transaction within the initial HTTP/2 stream window
 
 
 def key(namespace: bytes, number: int) -> bytes:
-    """The key of a pod."""
+    """Return the etcd key of a pod."""
     return b"%bpod-%08d" % (namespace, number)
 
 
 def filling() -> Iterator[bytes]:
-    """Transactions that put the pods to be listed; all of one size."""
+    """Yield equal-sized transactions that create the pods for the list workload."""
     for start in range(0, COUNT, _FILLED_AT_ONCE):
         puts = [
             RequestOp(request_put=PutRequest(key=key(LISTED, number), value=VALUE))
@@ -45,18 +44,18 @@ def filling() -> Iterator[bytes]:
 
 
 def page(after: bytes = b"", revision: int = 0) -> bytes:
-    """A request for a page of the listed pods: the first one, or the one after a key at a revision."""
+    """Return a RangeRequest for the first page of pods, or the page after a key at ``revision``."""
     start = after + b"\0" if after else LISTED
     return RangeRequest(key=start, range_end=LISTED_END, limit=PAGE, revision=revision).SerializeToString()
 
 
 def first_page(name: bytes) -> bytes:
-    """As `page`, whatever ``name`` is."""
+    """Return a RangeRequest for the first page of pods; ``name`` is ignored."""
     return page()
 
 
 def page_problem(response: bytes, number: int = 0) -> str | None:
-    """What is wrong with the answer to a request for a page, the first one being 0, or ``None``."""
+    """Validate page ``number`` (zero-based) of a pod list; return an error description or ``None``."""
     answer = RangeResponse.FromString(response)
     first = number * PAGE
     if [pair.key for pair in answer.kvs] != [key(LISTED, first + place) for place in range(PAGE)]:
@@ -64,40 +63,40 @@ def page_problem(response: bytes, number: int = 0) -> str | None:
     if answer.count != COUNT - first or answer.more != (first + PAGE < COUNT):
         return f"page {number + 1} counted {answer.count} keys"
     if any(pair.value != VALUE for pair in answer.kvs):
-        return f"page {number + 1} held a value that nobody put"
+        return f"page {number + 1} held a value that was never written"
     return None
 
 
 def watch(name: bytes) -> bytes:
-    """A request to watch all pods, whatever ``name`` is, with what each was before."""
+    """Return a request to watch all pods with ``prev_kv``; ``name`` is ignored."""
     create = WatchCreateRequest(key=PODS, range_end=PODS_END, prev_kv=True)
     return WatchRequest(create_request=create).SerializeToString()
 
 
 class Pod:
     """
-    A pod that is updated again and again.
+    Client-side state of a pod that is repeatedly updated by compare-and-swap.
 
     Args:
-        number: Of the pod.
+        number: The pod's index, which determines its key.
     """
 
     def __init__(self, number: int) -> None:
         self.key = key(UPDATED, number)
         self.revision = 0
-        """Of the last update that is known; 0 if there is no such pod."""
+        """The last known ``mod_revision``, or 0 if the pod does not exist."""
         put = RequestOp(request_put=PutRequest(key=self.key, value=VALUE))
         read = RequestOp(request_range=RangeRequest(key=self.key))
         self._operations = TxnRequest(success=[put], failure=[read]).SerializeToString()
 
     def update(self) -> bytes:
-        """A transaction that puts the pod if it is as we know it, and else reads it."""
+        """Return a transaction that puts the pod if its revision is unchanged, and otherwise reads it."""
         compare = Compare(target=Compare.MOD, key=self.key, mod_revision=self.revision)
-        # Protobuf joins messages by joining their bytes; only the comparison changes.
+        # Concatenating protobuf messages merges them, so only the comparison is encoded again.
         return TxnRequest(compare=[compare]).SerializeToString() + self._operations
 
     def take(self, response: bytes) -> bool:
-        """Learn the revision from the answer to an update; return whether the pod was put."""
+        """Record the pod's revision from a TxnResponse and return whether the update succeeded."""
         answer = TxnResponse.FromString(response)
         if answer.succeeded:
             self.revision = answer.header.revision

@@ -1,4 +1,4 @@
-"""Child processes: all are killed in the end, and the CPU time of each is known."""
+"""Child process management, with cleanup and CPU accounting."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ _TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 
 
 class BenchError(Exception):
-    """Nothing can be measured; the text is one sentence for the user."""
+    """The benchmark cannot run; the message is shown to the user."""
 
 
 class Finished(NamedTuple):
     """
-    A process that ended.
+    The output and resource usage of a process that has exited.
 
     Attributes:
-        text: What it wrote.
+        text: Its combined stdout and stderr.
         cpu_seconds: CPU time that it used.
-        at: When it ended, on the clock `time.perf_counter`.
+        at: Its exit time, from `time.perf_counter`.
     """
 
     text: str
@@ -38,7 +38,7 @@ class Finished(NamedTuple):
 
 
 class Children:
-    """The processes that we started and that still run.  Leaving the context kills them."""
+    """A context manager that tracks child processes and kills the remaining ones on exit."""
 
     def __init__(self) -> None:
         self._running: dict[int, subprocess.Popen[bytes]] = {}
@@ -71,7 +71,7 @@ class Children:
         environment: Mapping[str, str] | None = None,
     ) -> subprocess.Popen[bytes]:
         """
-        Start a process; what it says on either output goes to ``stdout``.
+        Start a process with both its output streams redirected to ``stdout``.
 
         Raises:
             BenchError: It cannot be started.
@@ -88,17 +88,17 @@ class Children:
 
     def finish(self, processes: Sequence[subprocess.Popen[bytes]]) -> list[Finished]:
         """
-        Wait for processes to end that write less than a pipe holds.
+        Wait for processes to exit. Their output must fit in a pipe buffer.
 
         Raises:
-            BenchError: Another one ended meanwhile: a server that should not have.
+            BenchError: Another child process exited unexpectedly.
         """
         waiting = {process.pid for process in processes}
         finished: dict[int, Finished] = {}
         with ExitStack() as stack:
             poll, pids = select.poll(), {}
             for pid, process in self._running.items():
-                if process.returncode is not None:  # somebody has seen its end, and dealt with it
+                if process.returncode is not None:  # already reaped
                     continue
                 descriptor = os.pidfd_open(pid)
                 stack.callback(os.close, descriptor)
@@ -110,16 +110,16 @@ class Children:
                     pid = pids[descriptor]
                     finished[pid] = self._reap(pid)
                     if pid not in waiting:
-                        raise BenchError(f"{self._names[pid]} ended while it was measured.")
+                        raise BenchError(f"{self._names[pid]} exited during the benchmark.")
                     waiting.remove(pid)
         return [finished[process.pid] for process in processes]
 
     def end(self, pid: int) -> None:
         """
-        Ask a server to end, and wait until it has.
+        Send SIGTERM to a server and wait for it to exit.
 
         Raises:
-            BenchError: Another one ended meanwhile.
+            BenchError: Another child process exited unexpectedly.
         """
         process = self._running[pid]
         process.send_signal(signal.SIGTERM)
@@ -127,17 +127,17 @@ class Children:
 
     def kill(self, pid: int) -> None:
         """
-        End a server at once, and wait until it has ended.
+        Send SIGKILL to a server and wait for it to exit.
 
         Raises:
-            BenchError: Another one ended meanwhile.
+            BenchError: Another child process exited unexpectedly.
         """
         process = self._running[pid]
         process.kill()
         self.finish([process])
 
     def _reap(self, pid: int) -> Finished:
-        """Take the last words of a process that has ended."""
+        """Collect the output and CPU time of a process that has exited."""
         now = time.perf_counter()
         process = self._running.pop(pid)
         _, status, usage = os.wait4(pid, 0)
@@ -150,27 +150,27 @@ class Children:
 
 
 def cpu_seconds(*pids: int) -> float:
-    """CPU time that running processes have used together, over all their threads, those that ended too."""
+    """Return the total CPU time of running processes, including threads that have exited."""
     return sum(parse_stat(Path(f"/proc/{pid}/stat").read_text()) for pid in pids)
 
 
 def resident_bytes(pid: int) -> int:
-    """Memory that a running process occupies."""
+    """Return the resident set size of a process."""
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
 def parse_stat(text: str) -> float:
-    """CPU seconds from the text of ``/proc/PID/stat``, whose second field may hold blanks and parentheses."""
+    """Parse CPU seconds from ``/proc/PID/stat``, whose second field may contain spaces and parentheses."""
     fields = text[text.rindex(")") + 2 :].split()
     return (int(fields[11]) + int(fields[12])) / _TICKS_PER_SECOND
 
 
 def settle(*pids: int) -> float:
     """
-    Let processes finish what they do in the background, for a moment at most.
+    Wait up to `SETTLE_SECONDS_MAX` for processes to become idle.
 
     Returns:
-        Their `cpu_seconds` then.
+        Their total CPU time after the wait.
     """
     end = time.monotonic() + SETTLE_SECONDS_MAX
     used, quiet = cpu_seconds(*pids), 0

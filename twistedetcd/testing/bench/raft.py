@@ -1,4 +1,4 @@
-"""``python -m twistedetcd.testing.bench.raft``: what raft itself costs, without disk, network or clients."""
+"""``python -m twistedetcd.testing.bench.raft``: benchmark the Raft core without any I/O."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ BATCHES = (1, 10, 100, 500)
 ENTRY_BYTES = 300
 ROUNDS = 9
 ENTRIES = 6_000
-"""Of one run; the log is compacted after it."""
+"""Entries per run. The Raft log is compacted between runs."""
 
 
 class Cost(NamedTuple):
-    """One row: microseconds an entry, and how they spread over the rounds."""
+    """Microseconds per entry for one cluster and batch size: median, minimum and maximum."""
 
     voters: int
     batch: int
@@ -33,7 +33,7 @@ class Cost(NamedTuple):
 
 
 class Cluster:
-    """Members in one process; the messages between them are handed over as they are."""
+    """In-process Raft nodes that exchange messages without serialization."""
 
     def __init__(self, voters: int) -> None:
         first = Snapshot(1, 1, ConfState(tuple(range(1, voters + 1))))
@@ -50,12 +50,12 @@ class Cluster:
         self._settle()
 
     def write(self, datas: Sequence[bytes]) -> None:
-        """Propose a batch to the leader, and go on until every member has applied it."""
+        """Propose a batch to the leader and run until every member has applied it."""
         self._nodes[0].propose(datas)
         self._settle()
 
     def compact(self) -> None:
-        """Forget the log but for its end."""
+        """Compact each node's Raft log, keeping the last entry."""
         for storage in self._storages:
             storage.compact(storage.last_index() - 1)
 
@@ -66,9 +66,9 @@ class Cluster:
             for node, storage in zip(self._nodes, self._storages, strict=True):
                 while node.has_ready():
                     busy = True
-                    self._carry_out(node, storage, node.ready())
+                    self._process_ready(node, storage, node.ready())
 
-    def _carry_out(self, node: RawNode, storage: MemoryStorage, ready: Ready) -> None:
+    def _process_ready(self, node: RawNode, storage: MemoryStorage, ready: Ready) -> None:
         storage.append(ready.entries)
         if ready.hard_state is not None:
             storage.set_hard_state(ready.hard_state)
@@ -81,13 +81,13 @@ class Cluster:
 
 def measure(voters: int, batch: int, *, rounds: int = ROUNDS, entries: int = ENTRIES) -> Cost:
     """
-    Time one row.
+    Measure the time per committed entry for one cluster and batch size.
 
     Args:
         voters: How many members.
         batch: Entries proposed at once.
-        rounds: Runs; one more before them warms up.
-        entries: Of each run, rounded up to whole batches.
+        rounds: Number of measured runs, after one warm-up run.
+        entries: Entries per run, rounded up to whole batches.
     """
     cluster, data = Cluster(voters), bytes(ENTRY_BYTES)
     datas, writes = [data] * batch, -(-entries // batch)
@@ -106,7 +106,7 @@ def measure(voters: int, batch: int, *, rounds: int = ROUNDS, entries: int = ENT
 
 
 def row(cost: Cost) -> str:
-    """A row of the table."""
+    """Format a result as a Markdown table row."""
     return (
         f"| {cost.voters} | {cost.batch} | {cost.median:.2f} ({cost.low:.2f}..{cost.high:.2f}) "
         f"| {cost.median * cost.batch:.0f} |"
@@ -114,19 +114,19 @@ def row(cost: Cost) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Returns the exit status."""
+    """Run the Raft benchmark and return the exit status."""
     options = argparse.ArgumentParser(
         prog="python -m twistedetcd.testing.bench.raft",
-        description=f"The cost of appending and committing {ENTRY_BYTES}-byte entries: members in one "
-        "process, logs in memory.  The median of the rounds, and their spread.",
+        description=f"Measure the time to append and commit {ENTRY_BYTES}-byte entries with in-process "
+        "members and in-memory logs. Prints the median and range over all rounds.",
     )
     options.add_argument("--rounds", type=int, default=ROUNDS, help=f"runs of each row ({ROUNDS})")
-    options.add_argument("--entries", type=int, default=ENTRIES, help=f"entries of a run ({ENTRIES:,})")
+    options.add_argument("--entries", type=int, default=ENTRIES, help=f"entries per run ({ENTRIES:,})")
     chosen = options.parse_args(arguments)
     if chosen.rounds < 1 or chosen.entries < 1:
         print("--rounds and --entries must be positive.", file=sys.stderr)
         return 1
-    print("| Voters | Entries a batch | µs an entry | µs a batch |")
+    print("| Voters | Entries per batch | µs per entry | µs per batch |")
     print("|--:|--:|--:|--:|")
     for voters in VOTERS:
         for batch in BATCHES:

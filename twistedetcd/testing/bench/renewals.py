@@ -1,9 +1,9 @@
 """
-A load generator for streams that keep leases alive, a lease on each; ``h2load`` knows no streams that last.
+A load generator for lease keepalives; ``h2load`` does not support long-running streams.
 
-A process reads jobs as `twistedetcd.testing.bench.generator` does; ``message`` renews the lease of the first
-stream, and each further stream has the next id.  A stream sends a renewal when the one before it is answered.
-Answers are counted by their frames: one of a lease that is gone is shorter.
+Jobs are read as in `twistedetcd.testing.bench.generator`: ``message`` renews the first stream's lease, and
+further streams use consecutive lease IDs. Responses are validated by frame length, because the response for
+an expired lease is shorter.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ PREFIX_BYTES = 5
 
 class Renewals:
     """
-    The streams of one connection, as a state machine.
+    A sans-I/O state machine for the keepalive streams of one connection.
 
-    A server that opens its windows in time is taken for granted: each stream has one renewal on its way.
+    Each stream has one renewal in flight, so the server's flow-control windows are assumed to stay open.
 
     Args:
         ids: The lease of each stream.
@@ -46,10 +46,10 @@ class Renewals:
         block: The header block that begins a stream.
 
     Attributes:
-        out: What must be sent; the owner empties it.
-        answered: Renewals that were answered, well or not.
-        succeeded: Those after which the lease lasts.
-        data_bytes: Of all DATA frames.
+        out: Outgoing frames; the caller sends and clears them.
+        answered: Number of responses received.
+        succeeded: Number of responses with a positive TTL.
+        data_bytes: Total size of the DATA frames.
     """
 
     def __init__(self, ids: range, renewals: int, block: bytes) -> None:
@@ -68,10 +68,10 @@ class Renewals:
 
     def receive(self, data: bytes) -> None:
         """
-        Take in the next bytes, cut anywhere.
+        Process received bytes, which may end in the middle of a frame.
 
         Raises:
-            ServerFaultError: The server gave up the connection or a stream.
+            ServerFaultError: The server closed the connection or a stream.
         """
         if self._rest:
             data = self._rest + data
@@ -108,11 +108,11 @@ class Renewals:
 
 def run(connection: socket.socket, renewals: Renewals, count: int) -> Tally:
     """
-    Make all renewals.
+    Send lease renewals until ``count`` responses have arrived.
 
     Raises:
-        ServerFaultError: The connection is of no more use.
-        OSError: The same.
+        ServerFaultError: The server closed the connection or a stream.
+        OSError: The socket failed or timed out.
     """
     began, cpu_began = time.perf_counter(), time.process_time()
     while renewals.answered < count:
@@ -121,14 +121,14 @@ def run(connection: socket.socket, renewals: Renewals, count: int) -> Tally:
             renewals.out.clear()
         data = connection.recv(RECEIVE_BYTES)
         if not data:
-            raise ServerFaultError("the server hung up")
+            raise ServerFaultError("the server closed the connection")
         renewals.receive(data)
     seconds, cpu_seconds = time.perf_counter() - began, time.process_time() - cpu_began
     return Tally(seconds, cpu_seconds, renewals.succeeded, renewals.data_bytes)
 
 
 def prepare(job: Job) -> Callable[[], Tally]:
-    """Connect, and make the frames."""
+    """Connect, build the frames, and return the function that runs the job."""
     first = LeaseKeepAliveRequest.FromString(bytes.fromhex(job.message)).ID
     block = encode(request_headers(job.path.encode(), b"127.0.0.1:%d" % job.port))
     renewals = Renewals(range(first, first + job.streams), job.requests, block)

@@ -1,4 +1,4 @@
-"""The figures, as Markdown for people and as JSON for programs."""
+"""Format benchmark results as Markdown and JSON."""
 
 from __future__ import annotations
 
@@ -31,17 +31,17 @@ HEADINGS = (
 LARGE_HEADINGS = ("row", "work", "etcd", "ours", "etcd / ours", "longest turn", "goal", "met?")
 TIMES_HEADINGS = ("row", "work", "etcd", "ours", "etcd / ours", "goal", "met?")
 WATCH_HEADINGS = ("row", "work", "etcd", "ours", "times better", "goal", "met?")
-CLIENT_HEADINGS = ("client", "get/s, one by one", "500 at once", "put/s, one by one", "500 at once")
-ENGINE_HEADINGS = ("engine", "puts/s, 500 in flight", "ranges/s, 500 in flight", "restart", "store")
+CLIENT_HEADINGS = ("client", "get/s, sequential", "500 in flight", "put/s, sequential", "500 in flight")
+ENGINE_HEADINGS = ("backend", "puts/s, 500 in flight", "ranges/s, 500 in flight", "restart", "store")
 NOTES = (
-    "Median of all rounds (lowest..highest).  The ratio is ours / etcd of the same round.  CPU µs: CPU time "
-    "of the server for each request.  Generator: share of a core that the busiest generator process used; "
-    f"that all of them used together.  A row in which one used more than {CORE_SHARE_MAX:.0%} is invalid."
+    "Values are medians over all rounds (min..max). Ratio: ours / etcd in the same round. CPU µs: server "
+    "CPU time per request. Generator: CPU utilization of the busiest load generator; then of all together. "
+    f"A row is invalid if one generator used more than {CORE_SHARE_MAX:.0%} of a core."
 )
 
 
 def met(result: Result) -> str:
-    """Whether the row reaches its goal; a row that does not count reaches nothing."""
+    """Return the report cell that says whether a result met its goal or is invalid."""
     if result.problems:
         return "invalid: generator" if _only_generator(result) else "invalid"
     return "yes" if result.ratio >= result.row.goal else "no"
@@ -52,7 +52,7 @@ def _only_generator(result: Result) -> bool:
 
 
 def tables(results: Sequence[Result]) -> str:
-    """All tables that have rows, and below each why a row is invalid."""
+    """Format the throughput tables, each followed by the reasons for any invalid rows."""
     parts = []
     for table in Table:
         own = [result for result in results if result.row.table is table]
@@ -65,7 +65,7 @@ def tables(results: Sequence[Result]) -> str:
 
 
 def large_table(results: Sequence[LargeResult]) -> str:
-    """The table about a large store, and below it what each work took."""
+    """Format the large-store table, followed by the duration of each bulk operation."""
     if not results:
         return ""
     lines = [
@@ -79,12 +79,12 @@ def large_table(results: Sequence[LargeResult]) -> str:
 
 
 def times_table(title: str, results: Sequence[LargeResult]) -> str:
-    """A table of how long something takes that was done again and again."""
+    """Format a table of repeated timings, such as startup or failover times."""
     return "\n".join([f"## {title}", "", *_compared(TIMES_HEADINGS, results, _times_cells)])
 
 
 def engine_table(results: Sequence[EngineResult]) -> str:
-    """The table of storage engines."""
+    """Format the table that compares storage backends."""
     cells = [
         (
             result.name,
@@ -95,17 +95,17 @@ def engine_table(results: Sequence[EngineResult]) -> str:
         )
         for result in results
     ]
-    return "\n".join(["## Storage engines", "", *_markdown([ENGINE_HEADINGS, *cells])])
+    return "\n".join(["## Storage backends", "", *_markdown([ENGINE_HEADINGS, *cells])])
 
 
 def client_table(results: Sequence[ClientResult]) -> str:
-    """The table of clients."""
+    """Format the table that compares Python clients."""
     cells = [(result.name, *map(rate, result[1:])) for result in results]
     return "\n".join(["## Clients in Python", "", *_markdown([CLIENT_HEADINGS, *cells])])
 
 
 def watch_table(results: Sequence[WatchResult]) -> str:
-    """The table about watches."""
+    """Format the table of watch benchmarks."""
     if not results:
         return ""
     lines = ["## Watches", "", *_compared(WATCH_HEADINGS, results, _watch_cells)]
@@ -119,7 +119,7 @@ def _compared(
     results: Sequence[AnyResult],
     cells: Callable[[AnyResult], tuple[str, ...]],
 ) -> list[str]:
-    """The lines of a table; of several etcds, the last column names the one that a row is about."""
+    """Return a table's lines; with several etcd versions, an extra column names each row's baseline."""
     lines = [tuple(headings), *map(cells, results)]
     versions = [result.beside.partition(" ")[0] for result in results]
     if any(versions):
@@ -191,7 +191,7 @@ def _generator(runs: Sequence[Run]) -> str:
 
 
 def rate(value: float) -> str:
-    """Requests per second with three digits that mean something."""
+    """Format a request rate to about three significant digits."""
     if value < 100:
         return f"{value:.1f}"
     if value < 1000:
@@ -205,7 +205,7 @@ def _spread(values: Sequence[float], show: Callable[[float], str]) -> str:
 
 
 def _markdown(rows: Sequence[Sequence[str]]) -> list[str]:
-    """Rows as lines of one table, the first being its head; columns are aligned for the terminal."""
+    """Return the lines of an aligned Markdown table whose first row is the header."""
     widths = [max(len(cell) for cell in column) for column in zip(*rows, strict=True)]
     lines = [
         "| " + " | ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)) + " |"
@@ -215,7 +215,7 @@ def _markdown(rows: Sequence[Sequence[str]]) -> list[str]:
 
 
 def machine_lines(facts: dict[str, Any]) -> str:
-    """The machine's facts, one a line."""
+    """Format the host description as a Markdown list."""
     return "\n".join(f"- {name.replace('_', ' ')}: {value}" for name, value in facts.items())
 
 
@@ -230,7 +230,7 @@ def as_json(
     clients: Sequence[ClientResult] = (),
     starts: Sequence[LargeResult] = (),
 ) -> dict[str, Any]:
-    """Every figure of every run, for a program to read; ``beside`` is the etcd that a result is about."""
+    """Return all results as JSON-serializable data; ``beside`` names each result's baseline etcd."""
 
     def beside(result: Result | LargeResult | WatchResult) -> str:
         return result.beside or str(facts.get("etcd", ""))

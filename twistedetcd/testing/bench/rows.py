@@ -1,4 +1,4 @@
-"""The table of what is measured: one line for each row."""
+"""Definitions of the benchmark workloads, one per report row."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from twistedetcd.testing.bench import messages, pods
 from twistedetcd.testing.bench.processes import BenchError
 
 LISTING = "listing"
-"""The generator that lists; it writes one key before."""
+"""The generator module for pod lists. It writes one key before each run."""
 PUT, RANGE, TXN, DELETE = (f"/etcdserverpb.KV/{method}" for method in ("Put", "Range", "Txn", "DeleteRange"))
 GRANT, REVOKE, KEEP_ALIVE = (
     f"/etcdserverpb.Lease/Lease{method}" for method in ("Grant", "Revoke", "KeepAlive")
@@ -19,11 +19,11 @@ GRANT, REVOKE, KEEP_ALIVE = (
 
 
 JSON_PATHS = {PUT: "/v3/kv/put", RANGE: "/v3/kv/range"}
-"""Where the gateway has these methods."""
+"""The JSON gateway path of each gRPC method."""
 
 
 class Table(Enum):
-    """The rows of one table are measured on the same store; the value is its heading."""
+    """A group of workloads that run on the same store; the value is its heading in the report."""
 
     MANY = "A store of many keys"
     HOT = "One key with many revisions"
@@ -39,17 +39,17 @@ class Table(Enum):
 @dataclass(frozen=True)
 class Row:
     """
-    One line of a table.
+    A throughput workload, shown as one row of the report.
 
     Attributes:
-        name: As the option ``--rows`` names it.
-        work: What is done.
-        path: The method.
+        name: The identifier used with ``--rows``.
+        work: The description in the report.
+        path: The gRPC method path.
         message: Makes the request from a key.
-        connections: Each is one generator process.
+        connections: Number of connections, each with its own generator process.
         streams: Calls in flight on each connection.
-        goal: The ratio to etcd that the row has to reach; to the fastest, if there are several.
-        at_follower: Of the rows about a cluster: whether a follower is asked, and not the leader.
+        goal: Target throughput ratio to the fastest etcd.
+        at_follower: In a cluster, send requests to a follower instead of the leader.
     """
 
     name: str
@@ -73,19 +73,19 @@ class Row:
 
     @property
     def generator(self) -> str:
-        """The module that makes the load; empty if ``h2load`` does."""
+        """The name of the load generator module, or empty for ``h2load``."""
         if self.table is Table.KUBERNETES:
             return "updating" if self.writes else LISTING
         return "renewals" if self.path == KEEP_ALIVE else "generator" if self.table is Table.CHANGING else ""
 
     def key(self, round_number: int, connection: int) -> bytes:
-        """The key that a connection asks for."""
+        """Return the key that a connection uses in the given round."""
         if self.table is Table.HOT:
             return messages.HOT_KEY
         return messages.own_key(ROWS.index(self), round_number, connection)
 
     def problem(self, answer: bytes, key: bytes) -> str | None:
-        """What is wrong with the answer to a call that does not write, or ``None``."""
+        """Validate a range or lease grant response; return an error description or ``None``."""
         if self.path == GRANT:
             return messages.grant_problem(answer)
         if self.message is pods.first_page:
@@ -96,15 +96,15 @@ class Row:
 
 ROWS = (
     Row("P1", "put, 500 in flight", Table.MANY, PUT, messages.put, 10, 50, 2.0),
-    Row("P2", "put, lone", Table.MANY, PUT, messages.put, 1, 1, 1.1),
+    Row("P2", "put, sequential", Table.MANY, PUT, messages.put, 1, 1, 1.1),
     Row("P3", "range, 500 in flight", Table.MANY, RANGE, messages.range_one, 10, 50, 3.0),
-    Row("P4", "range, lone", Table.MANY, RANGE, messages.range_one, 1, 1, 1.8),
+    Row("P4", "range, sequential", Table.MANY, RANGE, messages.range_one, 1, 1, 1.8),
     Row("P5", "range of 1,000 keys, 50 in flight", Table.MANY, RANGE, messages.range_many, 10, 5, 2.5),
     Row("P6", "txn (compare + put), 500 in flight", Table.MANY, TXN, messages.txn, 10, 50, 1.8),
     Row("H1", "put, 500 in flight", Table.HOT, PUT, messages.put, 10, 50, 2.0),
-    Row("H2", "put, lone", Table.HOT, PUT, messages.put, 1, 1, 1.1),
+    Row("H2", "put, sequential", Table.HOT, PUT, messages.put, 1, 1, 1.1),
     Row("H3", "range, 500 in flight", Table.HOT, RANGE, messages.range_one, 10, 50, 3.0),
-    Row("H4", "range, lone", Table.HOT, RANGE, messages.range_one, 1, 1, 1.8),
+    Row("H4", "range, sequential", Table.HOT, RANGE, messages.range_one, 1, 1, 1.8),
     Row("T1", "put, 500 in flight", Table.CHANGING, PUT, messages.put, 10, 50, 2.0),
     Row("T3", "range, 500 in flight", Table.CHANGING, RANGE, messages.range_one, 10, 50, 3.0),
     Row("P12G", "lease grant, 500 in flight", Table.LEASES, GRANT, messages.grant, 10, 50, 1.5),
@@ -118,11 +118,11 @@ ROWS = (
     Row("U1", "put, 500 in flight", Table.USERS, PUT, messages.put, 10, 50, 2.0),
     Row("U3", "range, 500 in flight", Table.USERS, RANGE, messages.range_one, 10, 50, 3.0),
     Row("X1", "put, 500 in flight", Table.TLS, PUT, messages.put, 10, 50, 2.0),
-    Row("X2", "put, lone", Table.TLS, PUT, messages.put, 1, 1, 1.1),
+    Row("X2", "put, sequential", Table.TLS, PUT, messages.put, 1, 1, 1.1),
     Row("X3", "range, 500 in flight", Table.TLS, RANGE, messages.range_one, 10, 50, 3.0),
-    Row("X4", "range, lone", Table.TLS, RANGE, messages.range_one, 1, 1, 1.8),
+    Row("X4", "range, sequential", Table.TLS, RANGE, messages.range_one, 1, 1, 1.8),
     Row("P7", "put at the leader, 500 in flight", Table.CLUSTER, PUT, messages.put, 10, 50, 2.0),
-    Row("P8", "put at the leader, lone", Table.CLUSTER, PUT, messages.put, 1, 1, 1.2),
+    Row("P8", "put at the leader, sequential", Table.CLUSTER, PUT, messages.put, 1, 1, 1.2),
     Row(
         "P9",
         "range at a follower, 500 in flight",
@@ -135,18 +135,18 @@ ROWS = (
         True,
     ),
 )
-"""The goals of puts and ranges to one member are those of the same work in the first table, but for JSON."""
+"""The throughput workloads. Single-member gRPC puts and ranges share the goals of P1 to P4."""
 
 
 class LargeRow(NamedTuple):
     """
-    One line of the table.
+    A benchmark of time or memory, in which lower values are better.
 
     Attributes:
-        name: As the option ``--rows`` names it.
-        work: What is measured.
-        unit: Of both figures; the smaller one is better.
-        goal: Of etcd's figure over ours; ``None`` where the longest turn has the goal.
+        name: The identifier used with ``--rows``.
+        work: The description in the report.
+        unit: The unit of measurement.
+        goal: Target for etcd's value divided by ours, or ``None`` to check the longest reactor iteration.
     """
 
     name: str
@@ -157,13 +157,13 @@ class LargeRow(NamedTuple):
 
 MEMORY = LargeRow("P13", "resident memory", "MiB", 2.0)
 RESTART = LargeRow("P14", "restart to ready", "s", 1.0)
-BIG_RANGE = LargeRow("L1", "slowest put beside a range of a tenth of the keys", "ms", None)
-HASHING = LargeRow("L2", "slowest put beside a HashKV of all", "ms", None)
-DELETING = LargeRow("L3", "slowest put beside a delete of all keys", "ms", None)
-COMPACTING = LargeRow("L4", "slowest put beside a compaction of all revisions", "ms", None)
-REVOKING = LargeRow("L5", "slowest put beside the revoke of a lease with a fifth as many keys", "ms", None)
+BIG_RANGE = LargeRow("L1", "slowest put during a range of a tenth of the keys", "ms", None)
+HASHING = LargeRow("L2", "slowest put during a HashKV of all", "ms", None)
+DELETING = LargeRow("L3", "slowest put during a delete of all keys", "ms", None)
+COMPACTING = LargeRow("L4", "slowest put during a compaction of all revisions", "ms", None)
+REVOKING = LargeRow("L5", "slowest put during the revoke of a lease with a fifth as many keys", "ms", None)
 LARGE_ROWS = (MEMORY, RESTART, BIG_RANGE, HASHING, DELETING, COMPACTING, REVOKING)
-"""In the order they are measured: each leaves what the next one needs."""
+"""The large-store benchmarks in execution order; each uses the state that the previous one leaves."""
 
 
 FAILOVER = LargeRow("E1", "from the kill of the leader to the next put", "ms", 1.0)
@@ -177,14 +177,14 @@ START_ROWS = (EMPTY_START, FULL_START)
 
 class WatchRow(NamedTuple):
     """
-    One line of the table about watches.
+    A watch benchmark, shown as one row of the report.
 
     Attributes:
-        name: As the option ``--rows`` names it.
-        work: What is measured.
-        unit: Of the figures.
-        rises: Whether the larger figure is the better one.
-        goal: Of the better server's figure over the other's; ``None`` for a figure that is only told.
+        name: The identifier used with ``--rows``.
+        work: The description in the report.
+        unit: The unit of measurement.
+        rises: Whether higher values are better.
+        goal: Target improvement factor over etcd, or ``None`` if the row is informational.
     """
 
     name: str
@@ -195,9 +195,9 @@ class WatchRow(NamedTuple):
 
 
 FANOUT = WatchRow("P10", "events of one key, 10,000 watches on 100 streams", "k/s", True, 3.0)
-FANOUT_CPU = WatchRow("P10C", "server's CPU time for each of them", "µs", False, 1.0)
+FANOUT_CPU = WatchRow("P10C", "server CPU time per event", "µs", False, 1.0)
 LATENCY = WatchRow("P11", "put to event, 100 watches, median", "ms", False, 1.3)
-LATENCY_TAIL = WatchRow("P11T", "the same, 99 of 100", "ms", False, 1.0)
+LATENCY_TAIL = WatchRow("P11T", "the same, p99", "ms", False, 1.0)
 IDLE = WatchRow("W1", "memory of an idle watch, of 50,000 on 500 streams", "bytes", False, None)
 BESIDE_DELETE = WatchRow(
     "W2", "put to event after a delete of 50,000 keys, 20,000 watches of others", "ms", False, None
@@ -205,41 +205,41 @@ BESIDE_DELETE = WatchRow(
 WATCH_ROWS = (FANOUT, FANOUT_CPU, LATENCY, LATENCY_TAIL, IDLE, BESIDE_DELETE)
 
 AT_FOLLOWER = WatchRow(
-    "F1", "put at the leader to event at a follower, beside 500 in flight, median", "ms", False, None
+    "F1", "put at the leader to event at a follower, with 500 in flight, median", "ms", False, None
 )
-AT_FOLLOWER_TAIL = WatchRow("F1T", "the same, 99 of 100", "ms", False, None)
+AT_FOLLOWER_TAIL = WatchRow("F1T", "the same, p99", "ms", False, None)
 FOLLOWER_ROWS = (AT_FOLLOWER, AT_FOLLOWER_TAIL)
-"""Of the watches, those that need a cluster."""
+"""The watch benchmarks that need a cluster."""
 
 
 ENGINES = "S1"
-"""A table of all storage engines: puts, ranges, a restart, and the size of the store."""
+"""Name of the storage backend comparison: puts, ranges, restart time and database size."""
 
 
 CLIENTS = "C1"
-"""A table of Python's clients of etcd: gets and puts, one after the other, and 500 at once."""
+"""Name of the Python client comparison: sequential and concurrent gets and puts."""
 
 
 OTHER_ROWS = (*FAILOVER_ROWS, *START_ROWS, *LARGE_ROWS, *WATCH_ROWS, *FOLLOWER_ROWS)
 NAMES = (*(row.name for row in ROWS), *(row.name for row in OTHER_ROWS), ENGINES, CLIENTS)
-"""All that ``--rows`` may name."""
+"""Every name that ``--rows`` accepts."""
 
 AnyRow = TypeVar("AnyRow", Row, LargeRow, WatchRow)
 
 
 def wants_clients(names: str) -> bool:
-    """Whether a list names that table; see `select`."""
+    """Return whether a ``--rows`` value selects the client comparison."""
     return CLIENTS in _wanted(names)
 
 
 def wants_engines(names: str) -> bool:
-    """Whether a list names that table; see `select`."""
+    """Return whether a ``--rows`` value selects the storage backend comparison."""
     return ENGINES in _wanted(names)
 
 
 def select(names: str) -> list[Row]:
     """
-    The rows that a comma-separated list names, in the order of the table; all if it is empty.
+    Return the throughput workloads in a comma-separated list, in report order; all if it is empty.
 
     Raises:
         BenchError: There is no such row.
@@ -248,7 +248,7 @@ def select(names: str) -> list[Row]:
 
 
 def select_among(rows: Sequence[AnyRow], names: str) -> list[AnyRow]:
-    """As `select`, of the rows of another kind."""
+    """Return the items of ``rows`` that a ``--rows`` value selects."""
     wanted = _wanted(names)
     return [row for row in rows if row.name in wanted]
 

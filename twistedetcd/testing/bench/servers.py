@@ -1,4 +1,4 @@
-"""The servers: how they start, and when they are ready."""
+"""Start server processes and wait until they are ready."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ Found = TypeVar("Found")
 
 @dataclass(frozen=True)
 class Server:
-    """A server that answers."""
+    """A running server and a client connected to it."""
 
     name: str
     version: str
@@ -35,28 +35,28 @@ class Server:
     port: int
     client: Client
     start_seconds: float = 0.0
-    """From its start until it answered."""
+    """Time from process start to the first response."""
     fellows: tuple[int, ...] = ()
-    """The processes of the other members of its cluster: what they use is used for its answers too."""
+    """Process IDs of the other cluster members, whose CPU time is added to this server's."""
     scheme: str = "http"
 
     def url(self, path: str) -> str:
         return f"{self.scheme}://127.0.0.1:{self.port}{path}"
 
     def revision(self) -> int:
-        """The store's revision now; a read that goes through the leader."""
+        """Return the current store revision, using a linearizable read."""
         return messages.revision_of(self.client.call(RANGE.encode(), messages.range_one(_ABSENT)))
 
     def cpu_seconds(self) -> float:
-        """CPU time used until now."""
+        """Return the CPU time used so far by this server and its peers."""
         return cpu_seconds(self.pid, *self.fellows)
 
     def settle(self) -> float:
-        """The CPU time used once the work in the background is done."""
+        """Wait briefly for background work to finish, then return the total CPU time."""
         return settle(self.pid, *self.fellows)
 
     def problem(self) -> str | None:
-        """Why what was measured on it does not count, or ``None``."""
+        """Return the reason why measurements of this server are invalid, or ``None``."""
         return None
 
 
@@ -64,13 +64,13 @@ def start(
     children: Children, program: Program, directory: Path, certificate: Certificate | None = None
 ) -> Server:
     """
-    Start a member that is alone, on the store that it has in ``directory``, if any.
+    Start a single-member server, reusing any data it has in ``directory``.
 
     Args:
-        children: Takes the process.
-        program: What it runs.
-        directory: For the store.
-        certificate: Of its client port, which then speaks TLS alone.
+        children: Owns the child process.
+        program: The server program.
+        directory: Parent of the data directory.
+        certificate: If given, the client port requires TLS and uses this certificate.
 
     Raises:
         BenchError: It did not start.
@@ -82,10 +82,10 @@ def start(
 @dataclass(frozen=True)
 class Launched:
     """
-    A member that may not answer yet.
+    A member process that has been started but may not be ready.
 
     Attributes:
-        began: When its process was started, on the clock `time.monotonic`.
+        began: The process start time, from `time.monotonic`.
     """
 
     program: Program
@@ -96,10 +96,10 @@ class Launched:
 
     def answering(self) -> Server:
         """
-        Wait until it answers a linearizable read.
+        Wait until the member serves a linearizable read.
 
         Raises:
-            BenchError: It does not answer.
+            BenchError: The member does not become ready.
         """
         client = self.wait(lambda: _answering(self.place), RETRY_SECONDS)
         return Server(
@@ -114,10 +114,10 @@ class Launched:
 
     def wait(self, attempt: Callable[[], Found | None], pause_seconds: float) -> Found:
         """
-        Try something until there is a result, which is returned.
+        Call ``attempt`` until its result is not ``None``, and return that result.
 
         Raises:
-            BenchError: There is none in time, or the process has ended.
+            BenchError: The wait timed out or the process exited.
         """
         name, end = self.program.name, self.began + READY_SECONDS_MAX
         while self.process.poll() is None:
@@ -126,21 +126,21 @@ class Launched:
                 return found
             if time.monotonic() > end:
                 raise BenchError(
-                    f"{name} did not answer within {READY_SECONDS_MAX:.0f} s{_last_words(self.log)}"
+                    f"{name} did not answer within {READY_SECONDS_MAX:.0f} s{_log_tail(self.log)}"
                 )
             time.sleep(pause_seconds)
-        raise BenchError(f"{name} ended with status {self.process.returncode}{_last_words(self.log)}")
+        raise BenchError(f"{name} ended with status {self.process.returncode}{_log_tail(self.log)}")
 
 
 def launch(children: Children, program: Program, place: Place) -> Launched:
     """
-    Start a member at a place, and wait for nothing.
+    Start a member process without waiting for it to become ready.
 
     Raises:
         BenchError: There is no such program.
     """
-    # The caller's variables must not configure one server and not the other, nor have ours compile its
-    # sources at each start, which an installed one does only once.
+    # Inherited ETCD_* variables could configure the servers differently. PYTHONDONTWRITEBYTECODE would make
+    # twistedetcd compile its sources at every start, unlike a normal installation.
     environment = {
         key: value
         for key, value in os.environ.items()
@@ -156,7 +156,7 @@ def launch(children: Children, program: Program, place: Place) -> Launched:
 
 
 def _answering(place: Place) -> Client | None:
-    """A connection on which a linearizable read was answered, or ``None``."""
+    """Return a connected client if the member serves a linearizable read, otherwise ``None``."""
     client = None
     try:
         client = Client(place.port, tls=place.certificate and place.certificate.trusting())
@@ -168,6 +168,6 @@ def _answering(place: Place) -> Client | None:
     return client
 
 
-def _last_words(log: Path) -> str:
+def _log_tail(log: Path) -> str:
     lines = log.read_text(errors="replace").strip().splitlines()
     return f"; its log ends with: {lines[-1]}" if lines else "."

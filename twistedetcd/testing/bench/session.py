@@ -1,8 +1,7 @@
 """
-Measures the tables, each on servers of its own: an etcd and ours, started together.
+Run each group of benchmarks on a fresh pair of etcd and twistedetcd servers.
 
-With several etcds a table is measured beside one after the other.  A row keeps its worst result, which is
-the one beside the etcd with the lowest ratio in that row.
+With several etcd versions, a group runs against each in turn and every row keeps its worst result.
 """
 
 from __future__ import annotations
@@ -37,13 +36,13 @@ AnyResult = TypeVar("AnyResult", bound=Result | LargeResult | WatchResult)
 
 class Pair(NamedTuple):
     """
-    An etcd and ours, to be started.
+    The etcd and twistedetcd programs for one comparison.
 
     Attributes:
-        children: Takes the processes.
-        etcd: The one.
-        ours: The other.
-        directory: For what they store; nothing else is there.
+        children: Owns the child processes.
+        etcd: The baseline.
+        ours: The system under test.
+        directory: An empty directory for their data.
     """
 
     children: Children
@@ -52,32 +51,32 @@ class Pair(NamedTuple):
     directory: Path
 
     def servers(self, certificate: Certificate | None = None) -> tuple[Server, Server]:
-        """Start a member of each; they speak TLS with a certificate."""
+        """Start a single-member server of each program, with TLS if ``certificate`` is given."""
         etcd = start(self.children, self.etcd, self.directory, certificate)
         return etcd, start(self.children, self.ours, self.directory, certificate)
 
     def clusters(self) -> tuple[Cluster, Cluster]:
-        """Start a cluster of each."""
+        """Start a three-member cluster of each program."""
         etcd = Cluster(self.children, self.etcd, self.directory)
         return etcd, Cluster(self.children, self.ours, self.directory)
 
 
 def worst(results: Sequence[Sequence[AnyResult]]) -> list[AnyResult]:
-    """Of several lists of results about the same rows, the one of each row that says least for us."""
+    """Return, for each row, the result that is least favorable to twistedetcd."""
     return [min(of_one_row, key=lambda result: result.standing) for of_one_row in zip(*results, strict=True)]
 
 
 @dataclass(frozen=True)
 class Session:
     """
-    All that the tables have in common.
+    One benchmark invocation, with a method for each group of workloads.
 
     Attributes:
-        options: Those of the command line.
-        directory: For all files.
-        h2load: Where that is.
-        etcds: What to compare with.
-        tell: Called with a line now and then.
+        options: The parsed command line.
+        directory: The directory for temporary files.
+        h2load: The path of ``h2load``.
+        etcds: The baseline programs.
+        tell: Receives progress messages.
     """
 
     options: argparse.Namespace
@@ -86,12 +85,12 @@ class Session:
     etcds: Sequence[Program]
     tell: Callable[[str], None]
 
-    def _beside_each(self, measure: Callable[[Pair], list[AnyResult]]) -> list[AnyResult]:
-        """Measure rows beside each etcd; return the worst result of each row."""
+    def _against_each_etcd(self, measure: Callable[[Pair], list[AnyResult]]) -> list[AnyResult]:
+        """Run ``measure`` against each etcd version and return each row's worst result."""
         found = []
         for etcd in self.etcds:
             if len(self.etcds) > 1:
-                self.tell(f"Beside etcd {etcd.version}:")
+                self.tell(f"Comparing with etcd {etcd.version}:")
             with TemporaryDirectory(dir=self.directory) as place, Children() as children:
                 results = measure(Pair(children, etcd, our_program(self.options.ours), Path(place)))
             if len(self.etcds) > 1:
@@ -101,7 +100,6 @@ class Session:
         return worst(found)
 
     def _bench(self, children: Children, servers: tuple[Server, Server]) -> Bench:
-        """Return what measures rows on two servers."""
         etcd, ours = servers
         return Bench(
             children=children,
@@ -117,7 +115,7 @@ class Session:
         )
 
     def members(self, rows: Sequence[Row]) -> list[Result]:
-        """Measure rows on a member that is alone."""
+        """Run throughput workloads on single-member servers."""
         keys, idle = self.options.keys, self.options.idle_watches
 
         def measure(pair: Pair) -> list[Result]:
@@ -144,10 +142,10 @@ class Session:
                     results.append(work.measure(row))
             return results
 
-        return self._beside_each(measure)
+        return self._against_each_etcd(measure)
 
     def over_tls(self, rows: Sequence[Row]) -> list[Result]:
-        """Measure rows on a member that is alone and speaks TLS."""
+        """Run throughput workloads on single-member servers over TLS."""
         certificate = make_certificate(self.directory)
 
         def measure(pair: Pair) -> list[Result]:
@@ -156,10 +154,10 @@ class Session:
             work.fill(self.options.keys)
             return [work.measure(row) for row in rows]
 
-        return self._beside_each(measure)
+        return self._against_each_etcd(measure)
 
     def clusters(self, rows: Sequence[Row]) -> list[Result]:
-        """Measure rows on clusters."""
+        """Run throughput workloads on three-member clusters."""
 
         def measure(pair: Pair) -> list[Result]:
             clusters = pair.clusters()
@@ -173,28 +171,28 @@ class Session:
                 results.append(replace(work, etcd=etcd, ours=ours).measure(row))
             return results
 
-        return self._beside_each(measure)
+        return self._against_each_etcd(measure)
 
     def failover(self, rows: Sequence[LargeRow]) -> list[LargeResult]:
-        """Measure the loss of leaders."""
-        return self._beside_each(
+        """Measure leader failover time."""
+        return self._against_each_etcd(
             lambda pair: Failover(*pair.clusters(), self.options.kills, self.tell).measure(rows)
         )
 
     def starting(self, rows: Sequence[LargeRow]) -> list[LargeResult]:
-        """Measure how long a start takes."""
+        """Measure server startup time."""
         keys, rounds = self.options.keys, self.options.rounds
-        return self._beside_each(lambda pair: Starting(*pair, keys, rounds, self.tell).measure(rows))
+        return self._against_each_etcd(lambda pair: Starting(*pair, keys, rounds, self.tell).measure(rows))
 
     def watching(self, rows: Sequence[WatchRow]) -> list[WatchResult]:
-        """Measure rows about watches at a member that is alone."""
+        """Run watch benchmarks on single-member servers."""
         rounds, seconds, warm_up = self.options.rounds, self.options.seconds, self.options.warm_up
-        return self._beside_each(
+        return self._against_each_etcd(
             lambda pair: Watching(*pair.servers(), rounds, seconds, warm_up, self.tell).measure(rows)
         )
 
     def following(self, rows: Sequence[WatchRow]) -> list[WatchResult]:
-        """Measure rows about watches at a follower."""
+        """Measure watch latency at a follower."""
         rounds, seconds = self.options.rounds, self.options.seconds
 
         def measure(pair: Pair) -> list[WatchResult]:
@@ -203,10 +201,10 @@ class Session:
                 pair.children, self.h2load, self.directory, *clusters, rounds, seconds, self.tell
             ).measure(rows)
 
-        return self._beside_each(measure)
+        return self._against_each_etcd(measure)
 
     def large(self, rows: Sequence[LargeRow]) -> list[LargeResult]:
-        """Measure rows about a large store."""
+        """Run the large-store benchmarks."""
 
         def measure(pair: Pair) -> list[LargeResult]:
             file = pair.directory / "turns"
@@ -221,10 +219,10 @@ class Session:
                 tell=self.tell,
             ).measure(rows)
 
-        return self._beside_each(measure)
+        return self._against_each_etcd(measure)
 
     def engines(self) -> list[EngineResult]:
-        """Measure the storage engines of ours, beside every etcd."""
+        """Compare the installed storage backends with every etcd version."""
         etcds = self.etcds
         if len(etcds) > 1:
             etcds = [replace(etcd, name=f"etcd {etcd.version.split()[0]}") for etcd in etcds]
@@ -239,7 +237,7 @@ class Session:
             )
 
     def clients(self) -> list[ClientResult]:
-        """Measure the clients that Python has."""
+        """Compare the Python client libraries."""
         place = self.directory / "clients"
         with Children() as children:
             server = start(children, our_program(self.options.ours), place)

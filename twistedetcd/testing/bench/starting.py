@@ -1,7 +1,7 @@
 """
-Measures a start: from the start of the process to the first put that is answered.
+Measure startup time, from process start to the first successful put.
 
-Whoever restarts a member waits for that long, and so does every test that starts one.
+This is the delay that every member restart, and every test that starts a member, incurs.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ PAUSE_SECONDS = 0.002  # between two tries to connect
 @dataclass(frozen=True)
 class Starting:
     """
-    Starts members of both programs in turns.
+    The startup benchmark, alternating between etcd and twistedetcd.
 
     Attributes:
-        children: Takes the processes.
-        etcd: The one.
-        ours: The other.
-        directory: For the stores.
-        keys: In the store that is not empty.
-        rounds: How often each is started.
-        tell: Called with a line now and then.
+        children: Owns the child processes.
+        etcd: The baseline.
+        ours: The system under test.
+        directory: Parent of the data directories.
+        keys: Number of keys in the preloaded store.
+        rounds: Number of starts per program.
+        tell: Receives progress messages.
     """
 
     children: Children
@@ -50,10 +50,10 @@ class Starting:
 
     def measure(self, rows: Sequence[LargeRow]) -> list[LargeResult]:
         """
-        Measure some rows.
+        Run the given benchmarks and return their results.
 
         Raises:
-            BenchError: A member does not start, or has not what was put.
+            BenchError: A member fails to start or has lost data.
         """
         return [self._measure_one(row) for row in rows]
 
@@ -82,16 +82,16 @@ class Starting:
 
     def milliseconds(self, program: Program, directory: Path, keys: int, puts: int) -> float:
         """
-        Start a member, put one key, and end it; return how long the put took from the start on.
+        Start a member, put one key, stop the member, and return the time from launch to the response.
 
         Args:
-            program: What it runs.
-            directory: Where it has its store, if any.
-            keys: How many are in the store, each put once.
-            puts: How many there were after them.
+            program: The server program.
+            directory: Parent of the data directory.
+            keys: Number of preloaded keys, each written once.
+            puts: Number of puts since the preload.
 
         Raises:
-            BenchError: It does not start, or has not what was put.
+            BenchError: The member fails to start or has lost data.
         """
         [place] = places(directory / program.name, 1)
         member = launch(self.children, program, place)
@@ -108,7 +108,7 @@ class Starting:
 
 
 def _put(port: int) -> int | None:
-    """Try to put; return the revision of that, or ``None`` if nobody listens yet or the put was refused."""
+    """Attempt a put and return its revision, or ``None`` if the server is not ready."""
     try:
         with closing(Client(port)) as client:
             answer = client.call(PUT.encode(), messages.put(messages.key(0)))

@@ -1,10 +1,9 @@
 """
-``python -m twistedetcd.testing.bench.turns FLAGS``: a member as ``twistedetcd`` starts it, its turns timed.
+``python -m twistedetcd.testing.bench.turns FLAGS``: run a member and time its reactor iterations.
 
-A turn lasts from when the reactor has learned of events until it waits again: meanwhile nothing else is
-served.  Its waits for the disk are timed apart, since they depend on the disk and not on the work.  Upon
-SIGUSR2 the longest turn since the last time and the longest wait are written, in seconds, to the file that
-the variable ``TURNS_FILE`` names.
+An iteration is the time between two polls, during which no new I/O is served. Fsyncs are timed separately
+because they depend on the disk. On SIGUSR2 the longest iteration and fsync since the previous signal are
+written, in seconds, to the file named by the ``TURNS_FILE`` environment variable.
 """
 
 from __future__ import annotations
@@ -22,18 +21,18 @@ FILE_VARIABLE = "TURNS_FILE"
 
 class TimedPoller:
     """
-    A reactor's poller, with a clock.  Made in the reactor's thread.
+    A poller wrapper that times reactor iterations. Create it in the reactor thread.
 
     Attributes:
-        longest: Seconds of the longest turn so far, without its waits for the disk.
-        longest_sync: Seconds of the longest wait for the disk in a turn.
+        longest: The longest iteration in seconds, excluding fsync time.
+        longest_sync: The longest fsync in the reactor thread, in seconds.
     """
 
     def __init__(self, poller: Any, seconds: Callable[[], float] = time.perf_counter) -> None:
         self._poller = poller
         self._seconds = seconds
         self._thread = get_ident()
-        self._heard = seconds()
+        self._polled_at = seconds()
         self._synced = 0.0
         self.longest = self.longest_sync = 0.0
 
@@ -41,16 +40,16 @@ class TimedPoller:
         return getattr(self._poller, name)
 
     def poll(self, *arguments: Any) -> Any:
-        """Wait for what happens next."""
-        self.longest = max(self.longest, self._seconds() - self._heard - self._synced)
+        """Record the duration of the iteration that just ended, then poll for events."""
+        self.longest = max(self.longest, self._seconds() - self._polled_at - self._synced)
         self._synced = 0.0
         try:
             return self._poller.poll(*arguments)
         finally:
-            self._heard = self._seconds()
+            self._polled_at = self._seconds()
 
     def timed_sync(self, sync: Callable[[int], None]) -> Callable[[int], None]:
-        """Return what syncs a file, and notes how long a turn waited for that."""
+        """Wrap an fsync function to record how long it blocks the reactor thread."""
 
         def synced(descriptor: int) -> None:
             began = self._seconds()
@@ -64,7 +63,7 @@ class TimedPoller:
 
 
 def install() -> None:
-    """Time the turns of the process's reactor, which must be the epoll reactor."""
+    """Start timing the iterations of the global reactor, which must be the epoll reactor."""
     from twisted.internet import reactor
 
     owner: Any = reactor

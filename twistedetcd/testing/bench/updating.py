@@ -1,9 +1,9 @@
 """
 A load generator that updates pods as Kubernetes does, and watches them meanwhile; see `pods`.
 
-A process reads jobs as `twistedetcd.testing.bench.generator` does; ``message`` begins the watch, and
-``streams`` is the number of pods, each of which has one update on its way.  What succeeds is an update that
-was made and whose event came.
+Jobs are read as in `twistedetcd.testing.bench.generator`: ``message`` creates the watch, and ``streams`` is
+the number of pods, each with one update in flight. An update counts as successful once it is applied and its
+event has arrived.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ from twistedetcd.testing.bench.generator import Job, Tally, serve
 from twistedetcd.testing.bench.pods import Pod
 
 WATCH = b"/etcdserverpb.Watch/Watch"
-SECONDS_MAX = 10.0  # without a word from the server
+SECONDS_MAX = 10.0  # inactivity timeout
 
 
 class Events:
     """
-    The events of a watch while each revision is one update.
+    A validator of watch events that expects one pod update per revision.
 
     Args:
-        revision: The last one before the first event.
+        revision: The revision before the first event.
 
     Attributes:
-        seen: How many came.
-        right: How many of them came in their place, each with what the pod was before.
+        seen: Number of events received.
+        right: Number of events with the expected revision and ``prev_kv``.
     """
 
     def __init__(self, revision: int) -> None:
@@ -40,7 +40,7 @@ class Events:
         self.seen = self.right = 0
 
     def take(self, response: bytes) -> None:
-        """Take in the next message of the watch."""
+        """Count and validate the events in a serialized WatchResponse."""
         for event in WatchResponse.FromString(response).events:
             now = event.kv
             self.seen += 1
@@ -50,7 +50,7 @@ class Events:
 
 
 def run(writer: Client, path: bytes, pods: Sequence[Pod], watch: Stream, events: Events, count: int) -> Tally:
-    """Make ``count`` updates, and wait for their events; give up if the server falls silent."""
+    """Send ``count`` updates and wait for their events, stopping early if the server times out."""
     answered = succeeded = data_bytes = 0
     idle = list(pods)
     began, cpu_began = time.perf_counter(), time.process_time()
@@ -82,11 +82,11 @@ def run(writer: Client, path: bytes, pods: Sequence[Pod], watch: Stream, events:
 
 
 def prepare(job: Job) -> Callable[[], Tally]:
-    """Learn how the pods are, and begin the watch."""
+    """Read the pods' revisions, create the watch, and return the function that runs the job."""
     path, pods = job.path.encode(), [Pod(number) for number in range(job.streams)]
     writer, watcher = Client(job.port), Client(job.port)
     for pod in pods:
-        # Nobody has put it in the future: this reads it.
+        # No key has this revision, so the transaction reads the pod.
         pod.revision = -1
         pod.take(writer.call(path, pod.update()))
     watch = watcher.stream(WATCH, bytes.fromhex(job.message), lasts=True)

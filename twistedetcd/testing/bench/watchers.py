@@ -1,8 +1,8 @@
 """
-Many watches on a few connections, by one process that counts events and decodes none.
+A client that holds many watches and counts events without decoding them.
 
-Each event carries the same marker in its value; how often that came is how many events came, however a server
-cuts them into messages and frames.
+Every event's value contains the same marker, so counting markers counts events, however the server splits
+them into messages and frames.
 """
 
 from __future__ import annotations
@@ -32,24 +32,24 @@ def create(key: bytes) -> bytes:
 
 
 class EventCounter:
-    """Counts the markers in what comes on streams, cut anywhere."""
+    """A counter of event markers in stream data, including markers split across chunks."""
 
     def __init__(self) -> None:
         self._tails: dict[int, bytes] = {}
 
     def count(self, bodies: Mapping[int, bytes]) -> int:
-        """How many are complete with these next bytes of some streams."""
+        """Return the number of markers completed by these chunks, which are keyed by stream ID."""
         count = 0
         for stream_id, body in bodies.items():
             body = self._tails.get(stream_id, b"") + body
             count += body.count(MARKER)
-            # The next piece may complete one that is cut; none is whole in so few bytes.
+            # Keep enough bytes to complete a split marker, but too few to count one twice.
             self._tails[stream_id] = body[1 - len(MARKER) :]
         return count
 
 
 class _Connection:
-    """One connection with some streams."""
+    """An HTTP/2 connection that carries several watch streams."""
 
     def __init__(self, port: int, streams: Sequence[Sequence[bytes]]) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), SECONDS_MAX)
@@ -69,7 +69,7 @@ class _Connection:
         self.flush()
 
     def flush(self) -> None:
-        """Send what the server takes."""
+        """Send as many pending frames as the flow-control window allows."""
         out, self.inbox.out = self.inbox.out, []
         while self._pending and self._pending[0][0] <= self.inbox.window:
             size, data = self._pending.popleft()
@@ -79,10 +79,10 @@ class _Connection:
             self.socket.sendall(b"".join(out))
 
     def receive(self) -> dict[int, bytes]:
-        """What is there, by stream."""
+        """Read from the socket and return the received data by stream ID."""
         data = self.socket.recv(RECEIVE_BYTES)
         if not data:
-            raise ServerFaultError("the server hung up")
+            raise ServerFaultError("the server closed the connection")
         if self.inbox.receive(data):
             raise ServerFaultError("the server ended a watch stream")
         if self.inbox.out or self._pending:
@@ -90,7 +90,7 @@ class _Connection:
         return self.inbox.take_bodies()
 
     def receive_created(self) -> None:
-        """Count the watches that the server says it created."""
+        """Read and count watch creation responses."""
         for stream_id, body in self.receive().items():
             body = self._partial.pop(stream_id, b"") + body
             at = 0
@@ -109,14 +109,14 @@ class _Connection:
 
 class Watchers:
     """
-    Watches of some keys.
+    A set of open watches spread over several connections and streams.
 
     Args:
-        port: Of the server.
-        keys: Of the watches, by stream, by connection.
+        port: The server's client port.
+        keys: The keys to watch, indexed by connection and then by stream.
 
     Raises:
-        BenchError: The server did not create all of them.
+        BenchError: The server did not create every watch.
         OSError: No server listens on the port.
     """
 
@@ -140,12 +140,12 @@ class Watchers:
     def _ready(self) -> Iterator[_Connection]:
         found = self._selector.select(SECONDS_MAX)
         if not found:
-            raise BenchError(f"A watch heard nothing for {SECONDS_MAX:.0f} s.")
+            raise BenchError(f"No watch response arrived for {SECONDS_MAX:.0f} s.")
         for key, _ in found:
             yield key.data
 
     def events(self) -> Iterator[tuple[int, float]]:
-        """Wait for events, again and again: how many more have come, and when."""
+        """Yield the number of new events and their arrival time after each socket read."""
         while True:
             for connection in self._ready():
                 yield connection.counter.count(connection.receive()), time.perf_counter()

@@ -1,7 +1,7 @@
 """
-Watches on both servers: how many events a second, how soon they come, what a watch costs that waits.
+Watch benchmarks: event throughput, event latency and memory per idle watch.
 
-The two take turns.  A run counts if every event came, and none twice.
+The two servers run alternately. A run is valid if every event arrives exactly once.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ from twistedetcd.testing.bench.watchers import MARKER, Watchers
 KEY = b"watched"
 CONNECTIONS = 10
 FANOUT_STREAMS, FANOUT_WATCHES = 10, 100  # on each connection, and on each stream
-FANOUT_PUTS = 4  # whose events may be on their way
+FANOUT_PUTS = 4  # maximum puts with undelivered events
 LATENCY_STREAMS = 10
-LATENCY_PUTS = 500  # in a run of two seconds, about
+LATENCY_PUTS = 500  # per two seconds of requested run time
 IDLE_STREAMS, IDLE_WATCHES = 50, 100
 IDLE_STEP = CONNECTIONS * IDLE_WATCHES
 DELETED_KEYS, OTHER_WATCHES = 50_000, 20_000
@@ -47,12 +47,12 @@ TAIL = 0.99
 @dataclass
 class WatchResult:
     """
-    One row on both servers.
+    Both servers' results for one watch benchmark.
 
     Attributes:
-        etcd: Its figures, one a round.
-        ours: Ours.
-        problems: Why the row does not count.
+        etcd: The samples from etcd, one per round.
+        ours: The samples from twistedetcd.
+        problems: Reasons why the result is invalid.
         beside: The version of etcd, if there are several.
     """
 
@@ -64,23 +64,23 @@ class WatchResult:
 
     @property
     def ratios(self) -> list[float]:
-        """How much better than etcd's our figure is, for each round; above 1 is better."""
+        """The improvement factor over etcd in each round; above 1, twistedetcd is better."""
         pairs = zip(self.etcd, self.ours, strict=True)
         return [ours / etcd if self.row.rises else etcd / ours for etcd, ours in pairs]
 
     @property
     def met(self) -> bool | None:
-        """Whether the goal is; ``None`` if there is none."""
+        """Whether the result meets its goal, or ``None`` if it has no goal."""
         return None if self.row.goal is None else self.ratio >= self.row.goal
 
     @property
     def ratio(self) -> float:
-        """The median of all rounds."""
+        """The median improvement factor over all rounds."""
         return statistics.median(self.ratios)
 
     @property
     def standing(self) -> tuple[bool, float]:
-        """As `Result.standing`."""
+        """Sort key that orders results worst first: invalid results, then by ratio."""
         return not self.problems, self.ratio
 
     def add(self, server: Server, figure: float) -> None:
@@ -90,15 +90,15 @@ class WatchResult:
 @dataclass(frozen=True)
 class Watching:
     """
-    Measures the rows about watches on both servers.
+    The runner of watch benchmarks on a pair of servers.
 
     Attributes:
-        etcd: The one.
-        ours: The other.
-        rounds: How often each row is measured on each.
-        seconds: How long a run shall take.
-        warm_up: For how many seconds each server is given a row's work before its first run.
-        tell: Called with a line now and then.
+        etcd: The baseline.
+        ours: The system under test.
+        rounds: Number of runs per workload and server.
+        seconds: Target duration of each run.
+        warm_up: Warm-up time per workload, in seconds.
+        tell: Receives progress messages.
     """
 
     etcd: Server
@@ -111,27 +111,27 @@ class Watching:
 
     def measure(self, rows: Sequence[WatchRow]) -> list[WatchResult]:
         """
-        Measure some rows.
+        Run the given benchmarks and return their results.
 
         Raises:
-            BenchError: A server does not do what it should.
+            BenchError: A server fails or returns a wrong result.
         """
         results = {row: WatchResult(row) for row in rows}
         if FANOUT in results or FANOUT_CPU in results:
-            self._in_turns("P10", self._fan_out, results)
+            self._alternate("P10", self._fan_out, results)
         for row, problems in self._problems.items():
             if row in results:
                 results[row].problems = list(dict.fromkeys(problems))
         if LATENCY in results or LATENCY_TAIL in results:
-            self._in_turns("P11", self._latency, results)
+            self._alternate("P11", self._latency, results)
         if IDLE in results:
             for server in (self.etcd, self.ours):
                 results[IDLE].add(server, self._idle(server))
         if BESIDE_DELETE in results:
-            self._in_turns(BESIDE_DELETE.name, self._after_delete, results)
+            self._alternate(BESIDE_DELETE.name, self._after_delete, results)
         return list(results.values())
 
-    def _in_turns(
+    def _alternate(
         self,
         name: str,
         run: Callable[[Server], dict[WatchRow, float]],
@@ -142,7 +142,7 @@ class Watching:
             end = time.perf_counter() + self.warm_up
             while time.perf_counter() < end:
                 run(server)
-        self._problems.clear()  # those of runs that do not count
+        self._problems.clear()  # ignore problems during the warm-up
         for number in range(self.rounds):
             for server in pair if number % 2 == 0 else reversed(pair):
                 figures = run(server)
@@ -173,7 +173,7 @@ class Watching:
             putter.close()
             watchers.close()
         if received != putter.puts * each:
-            raise BenchError(f"{server.name}: {received:,} events of {putter.puts:,} puts came.")
+            raise BenchError(f"{server.name}: wrong event count {received:,} for {putter.puts:,} puts.")
         self.tell(f"P10, {server.name}: the generator used {share:.0%} of a core")
         if share > CORE_SHARE_MAX:
             self._problems.setdefault(FANOUT, []).append(f"{server.name}: generator")
@@ -214,7 +214,7 @@ class Watching:
         return grown / count
 
     def _after_delete(self, server: Server) -> dict[WatchRow, float]:
-        """Delete many keys at once, and time the next event, which is of another key."""
+        """Measure the event latency for an unrelated key right after a bulk delete."""
         for _ in server.client.call_each(TXN.encode(), list(messages.filling(DELETED_KEYS))):
             pass
         delete = DeleteRangeRequest(key=messages.key(0), range_end=messages.key(DELETED_KEYS))
@@ -232,7 +232,7 @@ class Watching:
 
 
 def idle_watches(port: int, count: int) -> Watchers:
-    """Return so many watches, a multiple of `IDLE_STEP`, each of another key that is never put."""
+    """Open ``count`` watches (a multiple of `IDLE_STEP`) on distinct keys that are never written."""
     numbers = iter(range(count))
     streams = range(count // IDLE_STEP)
     keys = [
@@ -243,7 +243,7 @@ def idle_watches(port: int, count: int) -> Watchers:
 
 
 class Putter:
-    """Puts the watched key; the events show whether that worked."""
+    """A client that writes the watched key to trigger events."""
 
     def __init__(self, port: int) -> None:
         self._client = Client(port)
@@ -252,10 +252,10 @@ class Putter:
 
     def put(self) -> None:
         """
-        Put, once the last one is answered; do not wait for the answer.
+        Wait for the previous put's response, then send a new put without waiting.
 
         Raises:
-            CallError: The last one was refused.
+            CallError: The previous put failed.
         """
         if self.puts:
             self._client.finish()

@@ -1,9 +1,7 @@
 """
-fuzz: malformed input, sent to all that reads bytes from outside.
+Fuzzers for the parsers of external input.
 
-``python -m twistedetcd.testing.fuzz`` runs every target, or one; a failure prints its seed, and the seed
-replays it.  Everything is drawn from the seed: no coverage is measured, and nothing is kept between runs.
-
-Yours to change: add a target, a module with a line in ``targets.py``.
-With care: how a case is drawn from its seed; old seeds then mean other cases.
+``python -m twistedetcd.testing.fuzz`` runs the targets registered in ``targets.py``. A failure prints the
+seed that replays it. Cases depend only on the seed: there is no coverage guidance or corpus. Changing how a
+target generates cases changes the meaning of existing seeds.
 """

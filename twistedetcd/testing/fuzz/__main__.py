@@ -1,4 +1,4 @@
-"""``python -m twistedetcd.testing.fuzz``: every target for some time, or one case again."""
+"""``python -m twistedetcd.testing.fuzz``: run the fuzz targets or replay one case."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ SECONDS = 60.0
 
 
 def parser() -> argparse.ArgumentParser:
-    """The options."""
+    """Return the command-line parser."""
     options = argparse.ArgumentParser(
         prog="python -m twistedetcd.testing.fuzz",
-        description="Send what nobody would send.  If something is found, the exit status is 1, and the seed "
-        "that is printed replays it, with --target and --cases 1.",
+        description="Feed malformed input to the parsers. On failure, exit with status 1 and print the "
+        "options that replay the failing case.",
     )
-    options.add_argument("--target", choices=sorted(TARGETS), help="only this one")
-    options.add_argument("--seconds", type=float, default=SECONDS, help=f"for each target ({SECONDS:g})")
-    options.add_argument("--seed", type=int, default=0, help="of the first case (0)")
-    options.add_argument("--cases", type=int, help="so many, instead of --seconds")
+    options.add_argument("--target", choices=sorted(TARGETS), help="run only this fuzz target")
+    options.add_argument("--seconds", type=float, default=SECONDS, help=f"run time per target ({SECONDS:g})")
+    options.add_argument("--seed", type=int, default=0, help="seed of the first case (0)")
+    options.add_argument("--cases", type=int, help="number of cases per target; overrides --seconds")
     return options
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Returns the exit status."""
+    """Run the fuzzers and return the exit status."""
     options = parser().parse_args(arguments)
     found = False
     for name, target in TARGETS.items():
@@ -44,7 +44,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if finding is not None:
             found = True
             print(finding.report)
-            print(f"Again: --target {name} --seed {finding.seed} --cases 1", flush=True)
+            print(f"Replay with: --target {name} --seed {finding.seed} --cases 1", flush=True)
     return int(found)
 
 

@@ -1,4 +1,4 @@
-"""The fuzzer of the configuration: flags, environment and file."""
+"""Fuzz target for flags, environment variables and the configuration file."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def _text(draw: random.Random, text: str) -> str:
 
 
 def configuration(draw: random.Random) -> None:
-    """Whatever an operator writes becomes a ``Config`` or one of the three documented errors."""
+    """Check that random settings produce a ``Config`` or one of the three documented exceptions."""
     arguments = []
     for _ in range(draw.randint(0, 4)):
         dashes, name, value = draw.choice(["-", "--"]), _text(draw, draw.choice(NAMES)), draw.choice(VALUES)

@@ -1,8 +1,8 @@
 """
-Changes some bytes of a store's image: it must then be read as an image, or refused with a reason.
+Fuzz target for database snapshots: a corrupted file must be readable or rejected with a reason.
 
-Only the metas have a checksum, so what is read may be other than what was stored.  It must keep the rules all
-the same: keys ascend, no bucket has more bytes than the file, and nothing but the one error is raised.
+Only meta pages have checksums, so corruption may go undetected. Even then, keys must ascend, no bucket may be
+larger than the file, and only ``SnapshotImageError`` may be raised.
 """
 
 from __future__ import annotations
@@ -25,20 +25,20 @@ _NAMED = re.compile(r"the image image (is damaged |is cut short: |is of no use: 
 
 def fuzz_image(random: Random) -> str:
     """
-    Make an image, change some of its bytes, and read it.
+    Create a database snapshot, corrupt it, and read it.
 
     Returns:
         The outcome: ``read`` or ``refused``.
 
     Raises:
-        AssertionError: It was read against the rules, or refused without a reason.
-        Exception: Anything else that reading must not raise.
+        AssertionError: The data violates an invariant, or the error gives no reason.
+        Exception: The reader raised an unexpected exception.
     """
     data = bytearray(_make(random))
     for _ in range(random.choice((1, 1, 3, 30))):
         _change(random, data)
     if random.random() < 0.3:
-        # Metas that vouch for whatever the rest says.
+        # A valid meta page makes the reader trust the corrupted pages.
         pages = len(data) // PAGE_BYTES
         meta = Meta(PAGE_BYTES, random.randrange(2, max(3, pages)), pages, 2)
         data[:PAGE_BYTES] = encode_meta(0, meta)
@@ -64,7 +64,7 @@ def _make(random: Random) -> bytes:
 
 
 def _change(random: Random, data: bytearray) -> None:
-    """Change some bytes, often in the headers of a page or of its elements."""
+    """Corrupt or truncate a snapshot, favoring page and element headers."""
     if not data:
         return
     at = random.randrange(len(data))

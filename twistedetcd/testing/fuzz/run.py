@@ -1,4 +1,4 @@
-"""How a target is run: case after case, each from a seed of its own, until the time is over or one fails."""
+"""The fuzzing loop, which seeds each case separately, and helpers that mutate input."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 Target = Callable[[random.Random], object]
-"""Draws one case and tries it; raises what it finds, `AssertionError` for a broken rule."""
+"""A function that generates and runs one fuzz case; any exception is a failure."""
 
 
 class Finding(NamedTuple):
     """
-    A case that failed.
+    A failed fuzz case.
 
     Attributes:
         target: The target's name.
@@ -28,16 +28,16 @@ class Finding(NamedTuple):
 
 def run(name: str, target: Target, seed: int, go_on: Callable[[int], bool]) -> tuple[int, Finding | None]:
     """
-    Try cases until one fails or it is enough.
+    Run fuzz cases until one fails or ``go_on`` returns false.
 
     Args:
-        name: The target's.
+        name: The target's name.
         target: Tries one case.
-        seed: Of the first case; the next ones follow.
-        go_on: Told how many cases were tried; whether to try another.
+        seed: The first case's seed, incremented for each further case.
+        go_on: Takes the number of completed cases and returns whether to continue.
 
     Returns:
-        How many were tried, and what was found.
+        The number of cases run, and the failure, if any.
     """
     cases = 0
     while go_on(cases):
@@ -50,7 +50,7 @@ def run(name: str, target: Target, seed: int, go_on: Callable[[int], bool]) -> t
 
 
 def mutated(draw: random.Random, data: bytes, changes_max: int = 4) -> bytes:
-    """A few octets changed, left out, put in or repeated."""
+    """Return ``data`` with a few random bytes changed, deleted, inserted or duplicated."""
     found = bytearray(data)
     for _ in range(draw.randint(0, changes_max)):
         at = draw.randint(0, len(found))
@@ -67,6 +67,6 @@ def mutated(draw: random.Random, data: bytes, changes_max: int = 4) -> bytes:
 
 
 def chunks(draw: random.Random, data: bytes) -> list[bytes]:
-    """The same bytes, cut anywhere."""
+    """Split ``data`` at random offsets."""
     cuts = sorted(draw.randint(0, len(data)) for _ in range(draw.randint(0, 8)))
     return [data[start:stop] for start, stop in zip([0, *cuts], [*cuts, len(data)], strict=True)]

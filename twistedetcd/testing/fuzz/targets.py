@@ -1,4 +1,4 @@
-"""Every target by its name: add yours here."""
+"""The registry of fuzz targets, by name."""
 
 from __future__ import annotations
 

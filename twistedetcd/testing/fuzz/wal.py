@@ -1,8 +1,8 @@
 """
-Changes some bytes of a log: it must then open with all up to some record, or be refused with the place.
+Fuzz target for the WAL: after corruption it must yield a prefix of its records or fail to open.
 
-Whatever a disk or a hand does to a log's files, short of a change that the checksums cannot see, must never
-give an entry that was not saved, nor any other error than one that names file and offset.
+Barring a checksum collision, it must never return an entry that was not saved, and every error must name the
+file and offset.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from twistedetcd.wal.segments import segments_in
 
 DIRECTORY = "wal"
 METADATA = b"\x08\x01\x10\x02"
-MEMBER = 0x8E9E05C52164694D  # as large as the ids of members are
+MEMBER = 0x8E9E05C52164694D  # a realistic 64-bit member ID
 _OPTIONS = LogOptions(run_in_worker=execute, segment_bytes=4096)
 _NAMED = re.compile(rf"{DIRECTORY}/[0-9a-f]{{16}}-[0-9a-f]{{16}}\.wal is corrupt at offset [0-9]+: ")
 
 
 class WrongLogError(AssertionError):
-    """A changed log was read as something that was never saved, or refused without saying where."""
+    """A corrupted WAL returned data that was never saved, or was rejected without a file and offset."""
 
 
 class _Saved(NamedTuple):
-    """A log as it was made, and all that a prefix of its records may be read as."""
+    """An intact WAL, with every entry list and hard state that a prefix of its records can yield."""
 
     files: SimulatedFiles
     entries: set[tuple[Entry, ...]]
@@ -42,14 +42,14 @@ class _Saved(NamedTuple):
 
 def fuzz_wal(random: Random) -> str:
     """
-    Make a log, change some of its bytes, and open it.
+    Create a WAL, corrupt it, and open it.
 
     Returns:
         The outcome: ``whole``, ``cut`` (a prefix, its end repaired or gone) or ``refused``.
 
     Raises:
-        WrongLogError: It was read as what was never saved, or refused without file and offset.
-        Exception: Anything else that opening must not raise.
+        WrongLogError: The WAL returned wrong data, or was rejected without a file and offset.
+        Exception: Opening the WAL raised an unexpected exception.
     """
     saved = _make(random)
     whole = len(max(saved.entries, key=len))
@@ -63,14 +63,14 @@ def fuzz_wal(random: Random) -> str:
             raise WrongLogError(f"refused without file and offset: {error}") from error
         return "refused"
     _check(saved, recovered)
-    # What was opened can be written on, and is then the same with one more.
+    # A recovered WAL must accept a new entry and keep it after reopening.
     index = recovered.entries[-1].index + 1 if recovered.entries else 1
     more = Entry(recovered.hard_state.term + 9, index, b"more")
     wal.save(None, [more])
     wal.close()
     again = SegmentedWAL.open(saved.files, DIRECTORY, options=_OPTIONS).read_all()
     if again.entries != [*recovered.entries, more]:
-        raise WrongLogError("what was saved after the change is not there")
+        raise WrongLogError("an entry appended after WAL recovery was lost")
     return "whole" if len(recovered.entries) == whole and recovered.broken_copy is None else "cut"
 
 
@@ -101,12 +101,12 @@ def _make(random: Random) -> _Saved:
 
 
 def _change(random: Random, files: SimulatedFiles) -> None:
-    """Change one file in one way."""
+    """Apply one random corruption to a random WAL segment."""
     name = random.choice(segments_in(files, DIRECTORY))
     file = files.open(f"{DIRECTORY}/{name}")
     size = file.size()
     if not size:
-        return  # an earlier change left nothing of it
+        return  # already truncated to zero bytes
     at = random.randrange(size)
     kind = random.randrange(7)
     if kind == 0:
@@ -129,8 +129,8 @@ def _change(random: Random, files: SimulatedFiles) -> None:
 
 def _check(saved: _Saved, recovered: Recovered) -> None:
     if tuple(recovered.entries) not in saved.entries:
-        raise WrongLogError(f"read as entries that were never saved: {recovered.entries}")
+        raise WrongLogError(f"the WAL returned entries that were never saved: {recovered.entries}")
     if recovered.hard_state not in saved.states:
-        raise WrongLogError(f"read as a state that was never saved: {recovered.hard_state}")
+        raise WrongLogError(f"the WAL returned a state that was never saved: {recovered.hard_state}")
     if recovered.metadata != METADATA:
-        raise WrongLogError(f"read as metadata that was never saved: {recovered.metadata!r}")
+        raise WrongLogError(f"the WAL returned metadata that was never saved: {recovered.metadata!r}")

@@ -1,4 +1,4 @@
-"""Fuzzers of the wire: header compression, HTTP/2 connections, gRPC messages."""
+"""Fuzz targets for HPACK, HTTP/2 connections and gRPC messages."""
 
 from __future__ import annotations
 
@@ -58,9 +58,9 @@ def _fields(draw: random.Random) -> list[Header]:
 
 def header_blocks(draw: random.Random) -> None:
     """
-    Our decoder and the hpack library's read the same blocks.
+    Check that our HPACK decoder agrees with the ``hpack`` library.
 
-    The same headers come out, or both refuse; but ours alone refuses an integer of more than five octets.
+    Both must return the same headers or both fail, except that only ours rejects integers over five bytes.
     """
     encoder, ours, theirs = hpack.Encoder(), Decoder(list_bytes_max=LIST_BYTES_MAX), hpack.Decoder()
     theirs.max_header_list_size = LIST_BYTES_MAX
@@ -85,12 +85,12 @@ def header_blocks(draw: random.Random) -> None:
         if isinstance(found, Exception):
             known = str(found) == "integer too long"
             assert known or isinstance(expected, Exception), (block, found, expected)
-            return  # the state is lost
+            return  # decoder state is undefined after an error
         assert found == expected, (block, found, expected)
 
 
 def _frames(draw: random.Random) -> bytes:
-    """Frames that are mostly right, on few streams."""
+    """Generate mostly valid HTTP/2 client frames on a few streams."""
     parts = []
     encoder = hpack.Encoder()
     next_stream = 1
@@ -134,34 +134,34 @@ def _frames(draw: random.Random) -> bytes:
 
 
 def _well_formed(out: bytes) -> list[tuple[int, int, int, bytes]]:
-    """The frames that a server sent; none is too large, none is cut."""
+    """Parse server output into frames, asserting that none is oversized or truncated."""
     found, at = [], 0
     while at < len(out):
         high, low, kind, flags, stream = unpack_header(out, at)
         end = at + 9 + (high << 8 | low)
-        assert end - at - 9 <= FRAME_BYTES_MAX, "a frame that is too large"
-        assert end <= len(out), "a frame that is cut"
+        assert end - at - 9 <= FRAME_BYTES_MAX, "the server sent an oversized frame"
+        assert end <= len(out), "the server sent a truncated frame"
         found.append((kind, flags, stream, out[at + 9 : end]))
         at = end
     return found
 
 
 def _converse(pieces: list[bytes]) -> tuple[list[Any], bytes]:
-    """What a connection reports, and what it says when nothing is answered before the end."""
+    """Feed chunks to a server connection without responding; return its events and output."""
     server = ServerConnection(tuple)
     told: list[Any] = []
     for piece in pieces:
         for kind, stream, argument in server.receive(piece):
             told.append((kind, stream and stream.id, getattr(argument, "code", argument)))
-            assert len(server._buffer) <= FRAME_BYTES_MAX + 9, "a buffer that grows"
+            assert len(server._buffer) <= FRAME_BYTES_MAX + 9, "the receive buffer exceeds one frame"
     out = b"".join(server.out)
-    assert len(out) <= OUT_BYTES_MAX, "an answer out of all proportion"
+    assert len(out) <= OUT_BYTES_MAX, "the server's output exceeds OUT_BYTES_MAX"
     _well_formed(out)
     return _joined(told), out
 
 
 def _joined(told: list[Any]) -> list[Any]:
-    """The same events, a WHOLE body taken for DATA and ENDED; WRITABLE depends on what came in one piece."""
+    """Make events independent of chunking: expand WHOLE to DATA and ENDED, and drop WRITABLE."""
     found: list[Any] = []
     for kind, stream, argument in told:
         if kind == EventKind.WHOLE:
@@ -174,13 +174,13 @@ def _joined(told: list[Any]) -> list[Any]:
 
 def connections(draw: random.Random) -> None:
     """
-    An HTTP/2 connection takes any bytes without raising; they mean the same however they are cut.
+    Check that an HTTP/2 connection handles any input without raising, regardless of chunking.
 
-    What it sends are whole frames, a GOAWAY is the last of them, and what it keeps and says is bounded.
+    Its output must consist of complete frames, and its buffer and output must stay bounded.
     """
     script = _frames(draw)
     whole = _converse([script])
-    assert whole == _converse(chunks(draw, script)), "chunks matter"
+    assert whole == _converse(chunks(draw, script)), "the result depends on input chunking"
     responding = ServerConnection(tuple)
     for piece in chunks(draw, script):
         for kind, stream, argument in responding.receive(piece):
@@ -189,11 +189,11 @@ def connections(draw: random.Random) -> None:
             elif kind in (EventKind.WHOLE, EventKind.ENDED):
                 responding.respond(stream, OK, b"", bytes(draw.choice([0, 10, 70_000])))
     _well_formed(b"".join(responding.out))
-    assert responding.waiting_bytes >= 0, "less than nothing waits"
+    assert responding.waiting_bytes >= 0, "waiting_bytes is negative"
 
 
 def grpc_message(draw: random.Random) -> bytes:
-    """The bytes of a message: right, compressed, cut, too long, or noise."""
+    """Generate a gRPC message that may be valid, compressed, truncated, oversized or corrupt."""
     body = draw.randbytes(draw.choice([0, 1, 10, 300, MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX + 1]))
     if draw.random() < 0.3:
         body = bytes(draw.choice([10, MESSAGE_BYTES_MAX, 100 * MESSAGE_BYTES_MAX]))
@@ -207,13 +207,13 @@ def grpc_message(draw: random.Random) -> bytes:
 
 
 class _Echo:
-    """A `Receiver` that says everything again."""
+    """A `Receiver` that echoes every message."""
 
     def __init__(self, call: grpc.Call) -> None:
         self._call = call
 
     def message_received(self, message: bytes) -> None:
-        assert len(message) <= MESSAGE_BYTES_MAX, "a message above the limit"
+        assert len(message) <= MESSAGE_BYTES_MAX, "an oversized message reached the handler"
         self._call.send(message)
 
     def half_closed(self) -> None:
@@ -227,15 +227,15 @@ class _Echo:
 
 
 def _unary(call: grpc.Call, message: bytes) -> None:
-    assert len(message) <= MESSAGE_BYTES_MAX, "a message above the limit"
+    assert len(message) <= MESSAGE_BYTES_MAX, "an oversized message reached the handler"
     call.reply(message)
 
 
 def messages(draw: random.Random) -> None:
     """
-    A gRPC server takes any requests without raising, and answers the same however their bytes are cut.
+    Check that the gRPC server never raises and that its responses do not depend on chunking.
 
-    No message above the limit reaches a handler, and when all is over nothing is kept.
+    No oversized message may reach a handler, and no call state may remain after the connection closes.
     """
     methods = {
         b"/fuzz/Unary": grpc.Method(unary=_unary),
@@ -264,19 +264,19 @@ def messages(draw: random.Random) -> None:
         server = grpc.Connection(methods, lambda: None, message_bytes_max=MESSAGE_BYTES_MAX)
         for piece in pieces:
             server.receive(piece, 0.0)
-        assert server.in_progress == 0, "a call that nobody answers"
+        assert server.in_progress == 0, "a call received no response"
         outs.append(_by_stream(b"".join(server.taken())))
         server.lost()
-        assert (server.streaming, server._partial_bytes) == (0, 0), "something was kept"
-    assert outs[0] == outs[1], "chunks matter"
+        assert (server.streaming, server._partial_bytes) == (0, 0), "call state leaked after close"
+    assert outs[0] == outs[1], "the result depends on input chunking"
 
 
 def _by_stream(out: bytes) -> dict[int, list[Any]]:
     """
     Return what was sent on each stream.
 
-    The order between streams is free, and so is how bodies are cut.  RST_STREAM behind an early answer comes
-    only to a client that had not sent all.
+    Stream interleaving and DATA frame boundaries are ignored. So is RST_STREAM, which follows an early
+    response only if the request was still incomplete.
     """
     said: dict[int, list[Any]] = {}
     for kind, flags, stream, payload in _well_formed(out):
