@@ -6,9 +6,9 @@ from typing import Final
 
 UINT64_BITS: Final = 64
 SMALL: Final = 1 << 14
-"""Numbers below it have at most two bytes."""
+"""Exclusive upper bound of the numbers that encode in at most two bytes."""
 LOW: Final = SMALL - 1
-"""The bits of a number that `LOW_PARTS` has."""
+"""Mask for the low 14 bits, which index `LOW_PARTS`."""
 _MEDIUM: Final = 1 << 28
 _LARGE: Final = 1 << 42
 
@@ -18,9 +18,9 @@ SMALL_VARINTS: Final = tuple(
     [bytes((low,)) for low in range(0x80)]
     + [first + last for last in [bytes((high,)) for high in range(1, 0x80)] for first in _FIRST]
 )
-"""Small numbers, encoded."""
+"""Precomputed varints for all numbers below `SMALL`."""
 LOW_PARTS: Final = tuple([first + last for last in _FIRST for first in _FIRST])
-"""The low 14 bits of a longer number: two bytes, each saying that more follows."""
+"""Precomputed first two bytes of longer varints, with both continuation bits set."""
 
 
 def varint(number: int) -> bytes:
@@ -32,7 +32,7 @@ def varint(number: int) -> bytes:
     """
     if 0 <= number < SMALL:
         return SMALL_VARINTS[number]
-    if 0 < number < _MEDIUM:  # the same as below, without the calls
+    if 0 < number < _MEDIUM:  # unrolled to avoid recursion
         return LOW_PARTS[number & LOW] + SMALL_VARINTS[number >> 14]
     if 0 < number < _LARGE:  # such as a checksum
         return LOW_PARTS[number & LOW] + LOW_PARTS[number >> 14 & LOW] + SMALL_VARINTS[number >> 28]
@@ -42,7 +42,7 @@ def varint(number: int) -> bytes:
 
 
 def number_of(encoded: bytes) -> int:
-    """The number that `varint` encoded."""
+    """Decode one complete varint."""
     if len(encoded) == 1:
         return encoded[0]
     if len(encoded) == 2:

@@ -1,5 +1,5 @@
 """
-Conversion between raft's values and their raftpb encoding.
+Conversion between Raft data types and their raftpb encoding.
 
 The bytes are those that etcd writes: fields in the order of their numbers, scalars even when zero, bytes only
 when not empty. Entries, hard states and messages are on the hot path, so their usual shapes are handled by
@@ -33,22 +33,22 @@ _VARINT, _DELIMITED = 0, 2
 _ENTRY_TAG = 7 << 3 | _DELIMITED
 _CONTEXT_TAG = 12 << 3 | _DELIMITED
 _MESSAGE_NUMBERS = {number << 3: number for number in (1, 2, 3, 4, 5, 6, 8, 10, 11, 13)}
-"""The fields' numbers by their tags, one byte each."""
+"""The field numbers of a Raft message's varint fields, by their one-byte tags."""
 _TYPES = tuple(MessageType)
 _HEAD = re.compile(
     b"".join(tag + rb"[\x80-\xff]{0,9}[\0-\x7f]" for tag in (b"\x08", rb"\x10", rb"\x18", rb"\x20", rb"\x28"))
 )
-"""How most messages begin: type, to, from, term, log term."""
+"""Matches the usual leading fields of a Raft message: type, to, from, term and log term."""
 
 
 def encode_entry(entry: Entry) -> bytes:
-    """Encode one entry, as `encode_entries` does many."""
+    """Encode one Raft log entry."""
     return encode_entries((entry,))[0]
 
 
 def encode_entries(entries: Sequence[Entry]) -> list[bytes]:
     """
-    Encode entries, each by itself, in their order.
+    Encode Raft log entries, returning one byte string per entry.
 
     Raises:
         ValueError: A number is negative or has more than 64 bits.
@@ -61,8 +61,8 @@ def encode_entries(entries: Sequence[Entry]) -> list[bytes]:
     for term, index, data, kind in entries:
         high = index >> 14
         if high != run_high or term != run_term or kind != run_type:
-            # Type and term hardly ever change, the upper bits of the index once in 16384 entries: their
-            # bytes are made once for all entries of such a run.
+            # Reuse the encoded type, term and high index bits, which change rarely (the latter once in 16384
+            # entries).
             head = b"\x08" + varint(kind) + b"\x10" + varint(term) + b"\x18"
             high_bits = varint(high) if high else b""
             run_term, run_type, run_high = term, kind, high
@@ -83,7 +83,7 @@ def decode_entry(data: bytes) -> Entry:
     Raises:
         ValueError: The bytes are not an entry; the text says what is wrong.
     """
-    # Entries are written with each field once, in order: tried first, because a start reads a whole log.
+    # Fast path for canonical field order, since startup decodes the whole WAL.
     if data[:1] == b"\x08" and data[2:3] == b"\x10" and data[1] < 0x80:
         term, position = _read_varint(data, 3, "entry")
         if data[position : position + 1] == b"\x18":
@@ -103,9 +103,10 @@ def _entry(entry: raft_pb2.Entry) -> Entry:
 
 class EntryRun:
     """
-    Decodes the entries of a log.  Most are requests of the same term as the one before, with the next index.
+    A decoder optimized for consecutive WAL entries.
 
-    Then the bytes before the size of their data are known, and compared instead of decoded.
+    Most are normal entries with the previous entry's term and the next index, so their prefix can be
+    predicted and compared instead of parsed.
     """
 
     def __init__(self) -> None:
@@ -117,10 +118,10 @@ class EntryRun:
         Decode the next entry.
 
         Returns:
-            The entry, and whether it is such a one.
+            The entry, and whether it matched the predicted type, term and index.
 
         Raises:
-            ValueError: As `decode_entry`.
+            ValueError: The bytes are not a valid entry.
         """
         index = self._index + 1
         low = index & LOW
@@ -141,10 +142,10 @@ class EntryRun:
 
 def _decode_entries(data: bytes, position: int, entries: list[Entry]) -> int:
     """
-    Decode consecutive entries of a message; returns where they end.
+    Append a message's consecutive entries to ``entries`` and return the offset after them.
 
-    Most have the term and type of the entry before, and the next index: then the bytes before the size of
-    their data are known, and compared instead of decoded.
+    Most have the previous entry's term and type and the next index, so their prefix can be predicted and
+    compared instead of parsed.
     """
     append, new, end = entries.append, tuple.__new__, len(data)
     term = kind = index = 0
@@ -176,7 +177,7 @@ def _decode_entries(data: bytes, position: int, entries: list[Entry]) -> int:
 
 
 def _read_size(data: bytes, position: int) -> tuple[int, int]:
-    """As `_read_varint`, faster for numbers of up to two bytes."""
+    """Return a varint and the offset after it, with a fast path for one or two bytes."""
     if position + 1 < len(data):
         low, high = data[position], data[position + 1]
         if low < 0x80:
@@ -232,21 +233,21 @@ def _snapshot(snapshot: raft_pb2.Snapshot) -> Snapshot:
 
 
 _PLAIN = (None, False, 0, b"", 0)
-"""The values of most messages from their snapshot to their vote, inclusive;"""
+"""The default values of a message's fields from ``snapshot`` through ``vote``."""
 _PLAIN_FIELDS = b"\x50\x00\x58\x00\x68\x00"
-"""and their encoding, which ends the message."""
+"""The encoding of those default fields, which ends most messages."""
 
 
 @lru_cache(256)
 def _message_head(kind: int, to: int, sender: int, term: int, log_term: int) -> bytes:
-    """Encode the fields that hardly change from one message to the next."""
+    """Encode a Raft message's leading fields, which rarely change and are cached."""
     numbers = (b"\x08", kind), (b"\x10", to), (b"\x18", sender), (b"\x20", term), (b"\x28", log_term)
     return b"".join([tag + varint(number) for tag, number in numbers])
 
 
 @lru_cache(256)
 def _read_head(head: bytes) -> tuple[int, ...]:
-    """Decode the beginning of a message, as `_HEAD` matches it."""
+    """Decode a Raft message's type, recipient, sender, term and log term."""
     return _parse_message(head)[:5]
 
 
@@ -262,7 +263,7 @@ def encode_entry_fields(entries: Sequence[Entry]) -> list[bytes]:
 
 def encode_message(message: Message, entry_fields: Sequence[bytes] | None = None) -> bytes:
     """
-    Encode a message to another member; ``responses``, which never leave a member, are left out.
+    Encode a Raft message for a peer, omitting the local-only ``responses`` field.
 
     Args:
         message: The message.
@@ -293,7 +294,7 @@ def encode_message(message: Message, entry_fields: Sequence[bytes] | None = None
 
 def decode_message(data: bytes) -> Message:
     """
-    Decode a message of another member.
+    Decode a Raft message from a peer.
 
     Raises:
         ValueError: The bytes are not a message, or of a type that this version does not know.
@@ -301,7 +302,7 @@ def decode_message(data: bytes) -> Message:
     values: list[int] = [0] * 14
     context = b""
     entries: list[Entry] = []
-    # Most messages have only numbers, mostly small ones, and entries: these are decoded here.
+    # Fast path for messages with only varint fields, entries and a short context.
     position, end = 0, len(data)
     head = _HEAD.match(data)
     if head is not None:
@@ -329,7 +330,7 @@ def decode_message(data: bytes) -> Message:
     if position != end:
         return _parse_message(data)
     _, kind, to, sender, term, log_term, index, _, commit, _, reject, reject_hint, _, vote = values
-    # In the order of the fields: names would take twice as long.
+    # Keyword arguments would take twice as long.
     return Message(
         _TYPES[kind] if kind < len(_TYPES) else MessageType(kind),
         to,
@@ -383,14 +384,14 @@ def decode_snapshot_envelope(data: bytes) -> SnapshotEnvelope:
     Decode the content of a snapshot file.
 
     Raises:
-        ValueError: The bytes are not such a file's.
+        ValueError: The bytes are not a valid snapshot file.
     """
     envelope = _parse(snap_pb2.snapshot, data, "snapshot file")
     return SnapshotEnvelope(envelope.crc, envelope.data)
 
 
 class SnapshotRecord(NamedTuple):
-    """The log's record of a snapshot (walpb.Snapshot); ``conf_state`` is ``None`` only at index 0."""
+    """A WAL snapshot record (walpb.Snapshot); ``conf_state`` is ``None`` only at index 0."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index
     term: int
@@ -399,7 +400,7 @@ class SnapshotRecord(NamedTuple):
 
 def encode_snapshot_record(record: SnapshotRecord) -> bytes:
     """
-    Encode the log's record of a snapshot.
+    Encode a WAL snapshot record.
 
     Raises:
         ValueError: The index is above 0 and there is no configuration.
@@ -413,7 +414,7 @@ def encode_snapshot_record(record: SnapshotRecord) -> bytes:
 
 def decode_snapshot_record(data: bytes) -> SnapshotRecord:
     """
-    Decode the log's record of a snapshot.
+    Decode a WAL snapshot record.
 
     Raises:
         ValueError: The bytes are not such a record.
@@ -424,20 +425,20 @@ def decode_snapshot_record(data: bytes) -> SnapshotRecord:
 
 
 class Metadata(NamedTuple):
-    """The member and the cluster whose log it is; the same in every segment."""
+    """The IDs of the member and cluster that own a WAL, repeated in every segment."""
 
     node_id: int
     cluster_id: int
 
 
 def encode_metadata(metadata: Metadata) -> bytes:
-    """Encode the log's metadata."""
+    """Encode a WAL metadata record."""
     return etcdserver_pb2.Metadata(NodeID=metadata.node_id, ClusterID=metadata.cluster_id).SerializeToString()
 
 
 def decode_metadata(data: bytes) -> Metadata:
     """
-    Decode the log's metadata.
+    Decode a WAL metadata record.
 
     Raises:
         ValueError: The bytes are not metadata.
@@ -451,7 +452,7 @@ def _field(tag: bytes, data: bytes) -> bytes:
 
 
 def _read_varint(data: bytes, position: int, what: str) -> tuple[int, int]:
-    """The number at a position, and the position after it."""
+    """Return the varint at ``position`` and the offset after it."""
     number = shift = 0
     try:
         while True:

@@ -1,9 +1,9 @@
 """
-apply: a committed entry in, a result out.
+The replicated state machine: applies committed Raft entries and builds their responses.
 
-Every member reaches the same state, because every outcome is decided here.
+``request`` encodes and decodes entries. Each request passes through a ``chain`` of interceptors (alarms,
+authentication, quota) to ``store``, which executes it using ``txn``, ``ranges`` and ``responses``.
 
-Yours to change: add a link to the chain (a module, and its place in ``chain``); a kind of request.
-With care: the order of the links; members of one cluster must agree on it.
-Never: a clock, a random number, a flag that may differ between members.
+Every member must reach the same state. Results must not depend on a clock, randomness or per-member flags,
+and all members must run the interceptors in the same order.
 """

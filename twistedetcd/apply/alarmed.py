@@ -1,4 +1,4 @@
-"""The links that are in the chain while an alarm is active: they refuse what must not happen meanwhile."""
+"""Interceptors that reject writes while a CORRUPT or NOSPACE alarm is active."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from twistedetcd.interfaces import IApplier
 
 @implementer(IApplier)
 class CorruptApplier:
-    """Changes no key and no lease: nobody knows which store is right."""
+    """Rejects key and lease changes during a CORRUPT alarm, since any member's data may be wrong."""
 
     refused = frozenset(
         {
@@ -40,10 +40,10 @@ class CorruptApplier:
 @implementer(IApplier)
 class CappedApplier:
     """
-    Adds nothing to the store: some member's has reached its quota.
+    Rejects requests that would grow the database while a NOSPACE alarm is active.
 
-    Only the alarm decides here.  The size of a store differs between members and engines, and they would
-    carry out different requests.
+    Only the replicated alarm is consulted. Database sizes differ between members and backends, so checking
+    the local size would make members diverge.
     """
 
     def __init__(self, following: IApplier) -> None:

@@ -1,4 +1,4 @@
-"""The link that lets only those requests through whose callers may make them."""
+"""The interceptor that enforces permissions on committed requests."""
 
 from __future__ import annotations
 
@@ -15,14 +15,13 @@ from twistedetcd.interfaces import IApplier
 @implementer(IApplier)
 class AuthApplier:
     """
-    In the chain while authentication is on.
+    Rejects unauthorized requests while authentication is enabled.
 
-    The rights that count are those when a request is applied: its caller may have lost some since it was
-    made.
+    Permissions are checked at apply time, because they may have been revoked since the request was proposed.
 
     Args:
-        following: The next link.
-        permissions: Knows who may do what.
+        following: The next applier in the chain.
+        permissions: The permission checker.
     """
 
     def __init__(self, following: IApplier, permissions: Permissions) -> None:

@@ -1,8 +1,9 @@
 """
-The order of the links.
+The chain of interceptors that committed requests pass through.
 
-A link is an `IApplier` that wraps the next one.  Outermost first: alarms before auth, so that a degraded
-cluster answers all alike; auth before quota, so that no unauthorised client raises an alarm; the store last.
+Each interceptor is an `IApplier` that wraps the next. Alarms precede auth, so that a degraded cluster gives
+all clients the same error. Auth precedes quota, so that unauthorized clients cannot raise an alarm. The store
+comes last.
 """
 
 from __future__ import annotations
@@ -19,12 +20,11 @@ Link = Callable[[IApplier], IApplier]
 
 def chain(store: IApplier, links: Sequence[Link] = ()) -> IApplier:
     """
-    Put links before the store.
+    Wrap the store applier in interceptors and return the outermost one.
 
     Args:
         store: The end of the chain.
-        links: Outermost first.  A link whose feature is off is not in the chain and costs nothing; the chain
-            is built anew when that changes.
+        links: Interceptor factories, outermost first. Disabled features are omitted, so they add no overhead.
     """
     applier = store
     for link in reversed(links):
@@ -35,15 +35,15 @@ def chain(store: IApplier, links: Sequence[Link] = ()) -> IApplier:
 @implementer(IApplier)
 class Chain:
     """
-    A chain whose links come and go with what is applied.
+    An applier chain that is rebuilt when the set of active interceptors changes.
 
     Args:
         store: The end of the chain.
-        wanted: Returns the links, as for `chain`, by nothing but the state that all members share; a link
-            that changes no outcome may also depend on this member alone.
+        wanted: Returns the active interceptor factories. It must depend only on replicated state, except for
+            interceptors that never change a result.
 
     Attributes:
-        apply: That of the first link, so that links that are not there cost nothing.
+        apply: The outermost applier's method, bound directly to save a call.
     """
 
     apply: Callable[[Any, Any], Any]
@@ -54,5 +54,5 @@ class Chain:
         self.rebuild()
 
     def rebuild(self) -> None:
-        """Ask for the links again; the next request goes through them."""
+        """Rebuild the chain from the active interceptors, effective from the next request."""
         self.apply = chain(self._store, self._wanted()).apply

@@ -1,4 +1,4 @@
-"""Which keys a request is about, for the check of whether its caller may make it."""
+"""Map each kind of request to the permissions that it requires."""
 
 from __future__ import annotations
 
@@ -32,16 +32,16 @@ FOR_ROOT = frozenset(
         kinds.AUTH_ROLE_REVOKE_PERMISSION,
     }
 )
-"""The kinds of requests that need the role root when they are applied."""
+"""The request kinds that require the root role at apply time."""
 
 
 class Permissions:
     """
-    Checks requests as their clients sent them.  Each method raises as `AuthStore.check` does.
+    Permission checks for client requests. Each method raises the errors of `AuthStore.check`.
 
     Args:
         auth: The users and roles.
-        lessor: The leases: who writes a key with a lease, or ends the lease, decides about all its keys.
+        lessor: The leases. Attaching a key to a lease or revoking it requires write access to all its keys.
     """
 
     def __init__(self, auth: AuthStore, lessor: ILessor) -> None:
@@ -58,20 +58,20 @@ class Permissions:
 
     def check(self, kind: str, caller: Caller, request: Any) -> None:
         """
-        Check a request that is, or will be, in the log.
+        Check the caller's permissions for a proposed or committed request.
 
-        Kinds that are not checked are the members' own, or were checked by the API, as upstream does it.
+        As in etcd, the kinds not checked here are internal or were checked by the API layer.
         """
         check = self._of.get(kind)
         if check is not None:
             check(caller, request)
 
     def range(self, caller: Caller, request: RangeRequest) -> None:
-        """Check a range."""
+        """Require read permission on the requested key range."""
         self._check(caller, READ, request.key, request.range_end)
 
     def put(self, caller: Caller, request: Put) -> None:
-        """Check a put."""
+        """Require write permission on the key and its lease's keys, and read permission for ``prev_kv``."""
         self._check(caller, WRITE, request.key)
         if request.lease:
             self.lease(caller, request.lease, WRITE)
@@ -79,13 +79,13 @@ class Permissions:
             self._check(caller, READ, request.key)
 
     def delete_range(self, caller: Caller, request: DeleteRangeRequest) -> None:
-        """Check the deletion of a range."""
+        """Require write permission on the key range, and read permission for ``prev_kv``."""
         self._check(caller, WRITE, request.key, request.range_end)
         if request.prev_kv:
             self._check(caller, READ, request.key, request.range_end)
 
     def txn(self, caller: Caller, transaction: Transaction) -> None:
-        """Check a transaction: both branches, and all that is nested in them, whichever is taken."""
+        """Check permissions for all compares and both branches, including nested transactions."""
         for compare in transaction.compares:
             self._check(caller, READ, compare.key, compare.range_end)
         self._operations(caller, transaction.success)
@@ -103,7 +103,7 @@ class Permissions:
                 self.txn(caller, request)
 
     def lease(self, caller: Caller, lease_id: int, access: Access) -> None:
-        """Check that a caller may read, or write, all keys of a lease; one without keys is anybody's."""
+        """Require ``access`` to every key attached to a lease; a lease without keys is unrestricted."""
         has_key = self._lessor.has_key
         if self._auth.is_root(caller) or not has_key(lease_id, b"", None):
             return
@@ -112,7 +112,7 @@ class Permissions:
                 raise PermissionDeniedError
 
     def keys(self, caller: Caller, keys: Sequence[bytes], access: Access) -> None:
-        """Check that a caller may read, or write, each of ``keys``, which ascend."""
+        """Require ``access`` to each of ``keys``, which must be sorted."""
         if self._auth.is_root(caller) or not keys:
             return
         for start, end in self._auth.closed_to(caller, access):

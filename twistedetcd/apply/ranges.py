@@ -1,4 +1,4 @@
-"""What a RangeRequest asks for beyond the store's own range: limit, filters, order, count."""
+"""Execution of range requests, including limits, filters, sorting and counting."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from twistedetcd.pb.rpc_pb2 import RangeRequest
 from twistedetcd.work import SLICE_KEYS, Pace
 
 SORT_RUN_KEYS = 4 * SLICE_KEYS
-"""Keys that are sorted at once; for larger ranges, such runs are merged."""
+"""Maximum keys sorted in one step; larger ranges are merged from sorted runs of this size."""
 _FROM_KEY = b"\0"
 _INT64_MAX = 2**63 - 1
 
@@ -33,7 +33,7 @@ class Found(NamedTuple):
     The result of a range request.
 
     Attributes:
-        kvs: The records as fields of a response, many of them in each piece.
+        kvs: The encoded ``kvs`` field of the response, in chunks.
         more: Whether there were more than the limit.
         keys: How many keys the range has.
     """
@@ -45,9 +45,9 @@ class Found(NamedTuple):
 
 def interval_end(range_end: bytes) -> bytes | None:
     """
-    The wire's ``range_end`` as the store's ``end``.
+    Convert a request's ``range_end`` to the store's ``end`` argument.
 
-    On the wire empty means the one key, and a zero byte means all from the key on.
+    Empty (a single key) becomes ``None``, and a zero byte (no upper bound) becomes empty.
     """
     if not range_end:
         return None
@@ -56,19 +56,19 @@ def interval_end(range_end: bytes) -> bytes | None:
 
 def find(view: ITransaction, request: RangeRequest, pace: Pace) -> Work[Found]:
     """
-    Carry out a range.
+    Execute a range request.
 
-    Ties of a sort keep key order (upstream's sort is not stable for many keys; ours is).
+    Unlike etcd's, the sort is always stable: ties keep key order.
 
     Raises:
         CompactedError: The revision was compacted.
-        FutureRevisionError: The revision is yet to come.
+        FutureRevisionError: The revision is above the current one.
     """
     if request.limit == 1 and request.sort_target == RangeRequest.CREATE and request.sort_order:
         first = _by_creation(view, request)
         if first is not None:
             return first
-    # The largest number counts as no limit: one more does not fit.
+    # INT64_MAX means unlimited, because limit + 1 would overflow.
     limit = request.limit if 0 < request.limit < _INT64_MAX else 0
     filtered = (
         request.min_mod_revision
@@ -107,7 +107,7 @@ def find(view: ITransaction, request: RangeRequest, pace: Pace) -> Work[Found]:
 
 
 def _by_creation(view: ITransaction, request: RangeRequest) -> Found | None:
-    """The first or the last one of a queue, as locks and elections ask for it; ``None`` for other ranges."""
+    """Return the oldest or newest key, a fast path for locks and elections; ``None`` if not applicable."""
     end = interval_end(request.range_end)
     others = request.min_mod_revision or request.max_mod_revision or request.min_create_revision
     if end is None or others or request.count_only or request.revision or request.max_create_revision < 0:
@@ -124,7 +124,7 @@ def _by_creation(view: ITransaction, request: RangeRequest) -> Found | None:
 def _sorted(
     records: list[bytes], keys: list[Any], descending: bool, limit: int, pace: Pace
 ) -> Work[list[bytes]]:
-    """The first ``limit`` records in the order of their keys; ties stay as they are."""
+    """Return the first ``limit`` records after a stable sort by ``keys``."""
     by = keys.__getitem__
     runs = []
     for at in range(0, len(records), SORT_RUN_KEYS):
@@ -146,9 +146,9 @@ def _sorted(
 
 
 def _as_fields(records: list[bytes], keys_only: bool, pace: Pace) -> Work[list[bytes]]:
-    """The records, side by side as a response has them."""
+    """Encode records as chunks of a RangeResponse's ``kvs`` field."""
     if len(records) <= SLICE_KEYS and not keys_only:
-        return range_pieces(records)  # nearly free, beside having read them
+        return range_pieces(records)  # cheap compared with reading the records
     fields = []
     for at in range(0, len(records), SLICE_KEYS):
         if pace.tired():
@@ -170,7 +170,7 @@ def _passes(request: RangeRequest, item: KeyValue) -> bool:
 
 
 def without_value(record: bytes) -> bytes:
-    """A record as a range has it that asks for keys alone."""
+    """Return an encoded ``KeyValue`` with its value removed, for ``keys_only`` ranges."""
     item = KeyValue.FromString(record)
     item.ClearField("value")
     return item.SerializeToString()

@@ -1,5 +1,5 @@
 """
-A replicated request, as the applier sees it and as the log holds it.
+Encoding and decoding of replicated requests in Raft log entries.
 
 An entry is an ``InternalRaftRequest``: its header, then the one field that holds the request. Protobuf
 parsers disagree about duplicate fields, wrong wire types and padded varints, so requests are logged in their
@@ -79,31 +79,31 @@ CARRIED_OUT = frozenset(
     }
 )
 """
-The kinds that this version can apply.
+The request kinds that this version can apply.
 
-An entry of a kind that is newer than the first release is proposed only after
-`twistedetcd.server.capabilities.Capabilities.check`: a member that does not know the kind has to stop.
+A member must stop at an unknown kind, so kinds added since the first release may be proposed only after
+`twistedetcd.server.capabilities.Capabilities.check` succeeds.
 """
 
 ALARM_CHANGE = "alarm_change"
 """
-Not a kind of entry, but what members say who know that an `ALARM` may be raised, and what it then forbids.
+The capability of members that can raise and enforce an `ALARM`; not an entry kind.
 
-Those of the first release take such an entry for a list of alarms, and would go on to change their keys.
+Members of the first release treat every alarm entry as a query and would keep applying writes.
 """
 
 TAGS = {
     name: varint(number << 3 | _DELIMITED) for name, number in _FIELDS.items() if name not in _NOT_REQUESTS
 }
-"""The tag before each kind of request inside an entry."""
+"""The protobuf field tag of each request kind in ``InternalRaftRequest``."""
 
 
 class PlainPut:
     """
-    A put of a key and a value and nothing else, as most are, with the names of a ``PutRequest``.
+    A lightweight stand-in for a ``PutRequest`` that has only a key and a value.
 
-    It is made from the client's bytes: a protobuf message, and each look at one of its fields, would cost
-    more than to carry the put out.
+    It is sliced from the client's bytes, because building and reading a protobuf message would cost more than
+    applying the put.
     """
 
     __slots__ = ("key", "value")
@@ -116,7 +116,7 @@ class PlainPut:
         self.value = value
 
     def message(self) -> PutRequest:
-        """The same as a protobuf message."""
+        """Return the equivalent ``PutRequest``."""
         return PutRequest(key=self.key, value=self.value)
 
 
@@ -163,8 +163,8 @@ class Request(NamedTuple):
 
     Attributes:
         kind: The name of its field in ``InternalRaftRequest``.
-        message: The request itself.  A link of a plugin gets a protobuf message, such as a ``TxnRequest``;
-            the member's own may get a `PlainPut`, or a `twistedetcd.apply.txn.Transaction`.
+        message: The request. Plugin interceptors always receive a protobuf message; built-in ones may receive
+            a `PlainPut` or a `twistedetcd.apply.txn.Transaction`.
         username: The user who made it; empty without authentication.
         auth_revision: The auth store's revision at that time.
     """
@@ -177,21 +177,20 @@ class Request(NamedTuple):
 
 class Encoder:
     """
-    Wraps requests for the log.
+    Encodes requests as Raft entry data and assigns their IDs.
 
     Args:
-        next_id: The id of the first request; each one takes the next.  Ids tell the requests of all members
-            apart, across restarts as well.
+        next_id: The first of the consecutive request IDs, which must be unique across members and restarts.
     """
 
     def __init__(self, next_id: int) -> None:
-        # In two parts, for the upper one hardly ever changes, and PyPy is slow with numbers of 64 bits: to it
-        # the lower one would be such a number as well if it came from `&`.
+        # The ID is split because its high part rarely changes and PyPy is slow with 64-bit integers. Using
+        # `&` instead of divmod would leave the low part a big integer on PyPy.
         self._high, self._low = divmod(next_id, LOW + 1)
         self._high_bytes = varint(self._high)
 
     def _take(self) -> int:
-        """Take the next id; returns its lower part."""
+        """Allocate the next request ID and return its low 14 bits."""
         low = self._low
         if low > LOW:
             low = 0
@@ -201,7 +200,7 @@ class Encoder:
         return low
 
     def take_id(self) -> int:
-        """Return a positive signed 64-bit id for something else than a request; no other member takes it."""
+        """Allocate a positive, cluster-unique int64 ID for an object other than a request."""
         low = self._take()
         return (self._high << 14 | low) & _INT64_MAX or self.take_id()
 
@@ -227,7 +226,7 @@ def _caller_fields(caller: Caller) -> bytes:
 
 
 def request_id(data: bytes) -> int:
-    """Return the id in data that `Encoder.encode` made; 0 for data in which the id does not come first."""
+    """Return the request ID of an encoded entry, or 0 if the entry does not start with one."""
     position = len(_HEADER_TAG)
     while data[position : position + 1] >= b"\x80":  # the header's length
         position += 1

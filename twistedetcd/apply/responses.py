@@ -1,7 +1,7 @@
 """
-Responses, put together from records that are encoded already.
+Build protobuf responses from already encoded records, without parsing them.
 
-A response's bytes are its fields' bytes side by side.  Field numbers: etcdserverpb's rpc.proto.
+A response is the concatenation of its encoded fields. Field numbers come from etcdserverpb's rpc.proto.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ RESPONSE_PUT = b"\x12"
 RESPONSE_DELETE_RANGE = b"\x1a"
 RESPONSE_TXN = b"\x22"
 
-# By the length of a revision: the bytes before it in the operation's response, which has only a header.
+# Prefixes of a header-only put ResponseOp, indexed by the length of the encoded revision.
 _PUT_OPERATION_STARTS = tuple(
     RESPONSE_PUT + varint(length + 3) + _HEADER + varint(length + 1) + b"\x18" for length in range(11)
 )
@@ -30,26 +30,26 @@ _PUT_OPERATION_STARTS = tuple(
 _FAILED_PUT = tuple(
     _RESPONSES + varint(len(start) + length) + start for length, start in enumerate(_PUT_OPERATION_STARTS)
 )
-"""The same where it is the only operation of a ``TxnResponse``, after the header."""
+"""Prefixes of a ``TxnResponse`` body whose failure branch was a single put, by revision length."""
 _SUCCEEDED_PUT = tuple(b"\x10\x01" + start for start in _FAILED_PUT)
 
-_UINT64 = (1 << 64) - 1  # as negative numbers are encoded
+_UINT64 = (1 << 64) - 1  # mask for two's complement encoding
 
 _LENGTHS = tuple(varint(length) for length in range(1 << 12))
 _KVS_TABULATED = 1 << 12
 _LARGE_BYTES = 1 << 14
 _PIECE_BYTES = 15_000
-"""Of small records side by side: with the field before each, most such pieces fit a frame of HTTP/2."""
+"""Target chunk size for small records; with field prefixes, most chunks fit in one HTTP/2 frame."""
 _KVS_STARTS = tuple(_KVS + varint(length) for length in range(_KVS_TABULATED))
 
 
 class Header:
     """
-    The response header of one member.
+    The encoder of one member's ``ResponseHeader``.
 
     Args:
-        cluster_id: The cluster.
-        member_id: The member that answers.
+        cluster_id: The cluster ID.
+        member_id: The responding member's ID.
     """
 
     def __init__(self, cluster_id: int, member_id: int) -> None:
@@ -60,18 +60,18 @@ class Header:
         self._last = (-1, -1, b"")
 
     def field(self, revision: int, term: int) -> bytes:
-        """The header as field 1 of a response: the store's revision, the term of the last applied entry."""
+        """Encode a response's header field from the store revision and the last applied entry's term."""
         if term != self._term:
             self._term = term
             self._term_field = b"\x20" + varint(term)
-            # By the length of a revision: the bytes before it.
+            # Header prefixes, indexed by the length of the encoded revision.
             fixed = len(self._ids) + len(self._term_field)
             self._starts = [_HEADER + varint(fixed + length) + self._ids for length in range(11)]
         encoded = varint(revision)
         return self._starts[len(encoded)] + encoded + self._term_field
 
     def of_read(self, revision: int, term: int) -> bytes:
-        """As `field`, for reads: most have the header of the one before."""
+        """Return the encoded header for a read, cached while the revision and term are unchanged."""
         last_revision, last_term, header = self._last
         if revision != last_revision or term != last_term:
             header = self.field(revision, term)
@@ -80,45 +80,45 @@ class Header:
 
 
 def inner_header(revision: int) -> bytes:
-    """The header of an operation inside a transaction: it has only the revision."""
+    """Encode the revision-only header of an operation inside a transaction."""
     return delimited(_HEADER, b"\x18" + varint(revision))
 
 
-EMPTY_HEADER = b"\x0a\x00"  # that of a nested transaction
+EMPTY_HEADER = b"\x0a\x00"  # used by nested transactions
 
 
 def put_operation(revision: int) -> bytes:
-    """The ``ResponseOp`` of a put that returns nothing."""
+    """Encode the ``ResponseOp`` of a put without ``prev_kv``."""
     encoded = varint(revision)
     return _PUT_OPERATION_STARTS[len(encoded)] + encoded
 
 
 def get_operation(revision: int, record: bytes | None) -> bytes:
-    """The ``ResponseOp`` of a range of one key."""
+    """Encode the ``ResponseOp`` of a single-key range."""
     return delimited(RESPONSE_RANGE, get_response(inner_header(revision), record))
 
 
 def delimited(tag: bytes, payload: bytes) -> bytes:
-    """A length-delimited field."""
+    """Encode a length-delimited protobuf field."""
     length = len(payload)
     return b"%b%b%b" % (tag, _LENGTHS[length] if length < 4096 else varint(length), payload)
 
 
 def range_kvs(records: Sequence[bytes]) -> bytes:
-    """Records as the ``kvs`` of a ``RangeResponse``."""
+    """Encode records as the ``kvs`` field of a ``RangeResponse``."""
     return b"".join(range_pieces(records))
 
 
 def range_pieces(records: Sequence[bytes]) -> list[bytes]:
     """
-    As `range_kvs`, in pieces, each of which can be a frame of HTTP/2.
+    Encode records as the ``kvs`` field of a ``RangeResponse``, in chunks suited to HTTP/2 frames.
 
-    A large record is one by itself, since a copy of many takes long.  Nor are many small ones joined: PyPy's
-    collector looks at the whole store again after some large objects.
+    A large record is its own chunk, to avoid copying it. Small records are joined in groups, because large
+    allocations trigger a full garbage collection on PyPy.
     """
     lengths = list(map(len, records))
     if len(records) > 1 and max(lengths) < _KVS_TABULATED:
-        parts = [*records, *records]  # each second one is replaced, in C from end to end
+        parts = [*records, *records]  # slice assignment interleaves without a Python loop
         parts[::2] = map(_KVS_STARTS.__getitem__, lengths)
         parts[1::2] = records
         together = 2 * max(1, _PIECE_BYTES * len(records) // sum(lengths))
@@ -135,7 +135,7 @@ def range_pieces(records: Sequence[bytes]) -> list[bytes]:
 
 
 def get_response(header: bytes, record: bytes | None) -> bytes:
-    """``RangeResponse`` for one key, the most common kind."""
+    """Encode a single-key ``RangeResponse``; ``record`` is ``None`` if the key does not exist."""
     if record is None:
         return header
     length = len(record)
@@ -144,7 +144,7 @@ def get_response(header: bytes, record: bytes | None) -> bytes:
 
 
 def range_parts(header: bytes, kvs: Sequence[bytes], more: bool, count: int) -> list[bytes]:
-    """``RangeResponse``, in pieces; ``kvs`` is as `range_kvs` made it, in any number of pieces."""
+    """Encode a ``RangeResponse`` as a list of chunks; ``kvs`` comes from `range_pieces`."""
     parts = [header, *kvs]
     if more:
         parts.append(b"\x18\x01")
@@ -154,17 +154,17 @@ def range_parts(header: bytes, kvs: Sequence[bytes], more: bool, count: int) -> 
 
 
 def range_response(header: bytes, kvs: Sequence[bytes], more: bool, count: int) -> bytes:
-    """``RangeResponse``, whole."""
+    """Encode a ``RangeResponse`` as one byte string."""
     return b"".join(range_parts(header, kvs, more, count))
 
 
 def put_response(header: bytes, previous: bytes | None) -> bytes:
-    """``PutResponse``."""
+    """Encode a ``PutResponse``, with ``previous`` as its ``prev_kv`` if given."""
     return header if previous is None else header + delimited(_PREV_KV, previous)
 
 
 def delete_range_response(header: bytes, deleted: int, previous: Sequence[bytes]) -> bytes:
-    """``DeleteRangeResponse``."""
+    """Encode a ``DeleteRangeResponse``."""
     parts = [header]
     if deleted:
         parts += (b"\x10", varint(deleted))
@@ -173,26 +173,26 @@ def delete_range_response(header: bytes, deleted: int, previous: Sequence[bytes]
 
 
 def lease_response(header: bytes, lease_id: int, ttl_seconds: int) -> bytes:
-    """``LeaseGrantResponse``, and ``LeaseKeepAliveResponse``, which has the same fields."""
+    """Encode a ``LeaseGrantResponse`` or ``LeaseKeepAliveResponse``, which share these fields."""
     ttl = b"\x18" + varint(ttl_seconds) if ttl_seconds else b""
     return b"%b\x10%b%b" % (header, varint(lease_id & _UINT64), ttl)
 
 
 def txn_parts(header: bytes, succeeded: bool, responses: Sequence[bytes]) -> list[bytes]:
-    """``TxnResponse``, in pieces; each of ``responses`` is an encoded ``ResponseOp``."""
+    """Encode a ``TxnResponse`` as a list of chunks, from encoded ``ResponseOp`` messages."""
     parts = [header, b"\x10\x01" if succeeded else b""]
     parts += [delimited(_RESPONSES, response) for response in responses]
     return parts
 
 
 def txn_put_response(header: bytes, succeeded: bool, revision: int) -> bytes:
-    """``TxnResponse`` of a transaction whose only operation was a put that returns nothing."""
+    """Encode the ``TxnResponse`` for a branch with a single put and no ``prev_kv``."""
     encoded = varint(revision)
     return header + (_SUCCEEDED_PUT if succeeded else _FAILED_PUT)[len(encoded)] + encoded
 
 
 def txn_response(header: bytes, succeeded: bool, responses: Sequence[bytes]) -> bytes:
-    """``TxnResponse``, whole."""
-    if len(responses) == 1:  # as most have
+    """Encode a ``TxnResponse`` as one byte string."""
+    if len(responses) == 1:  # the common case
         return b"%b%b%b" % (header, b"\x10\x01" if succeeded else b"", delimited(_RESPONSES, responses[0]))
     return b"".join(txn_parts(header, succeeded, responses))

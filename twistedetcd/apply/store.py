@@ -1,4 +1,4 @@
-"""The end of the chain: requests carried out on the stores."""
+"""The last applier in the chain, which executes requests against the member's stores."""
 
 from __future__ import annotations
 
@@ -38,16 +38,16 @@ from twistedetcd.work import SLICE_KEYS, Pace, begin
 @implementer(IApplier)
 class StoreApplier:
     """
-    Carries out the requests that the links before it let through.
+    Executes the committed requests that every interceptor has accepted.
 
     Args:
-        store: The keys.
+        store: The MVCC key-value store.
         lessor: The leases.
         cluster: The members.
         auth: The users and roles.
         alarms: The alarms.
         header: Makes this member's response headers.
-        compact: Takes the work of a compaction that was accepted.
+        compact: Schedules the background work of an accepted compaction.
     """
 
     def __init__(
@@ -88,30 +88,30 @@ class StoreApplier:
         try:
             handler = self._handlers[request.kind]
         except KeyError:
-            raise ValueError(f"this version cannot carry out a request of kind {request.kind}") from None
+            raise ValueError(f"this version cannot apply a request of kind {request.kind}") from None
         return handler(request.message, context)
 
     def _put(self, request: Put, entry: Entry) -> bytes:
-        revision = self._put_at_once(request)
+        revision = self._put_fast(request)
         if revision:
             return self._header.field(revision, entry.term)
         self._check_lease(request)
         transaction = self._store.write()
         try:
-            previous = _Writing(transaction, self._lessor).put(request)
+            previous = _Writer(transaction, self._lessor).put(request)
         finally:
             revision = transaction.end()
         return responses.put_response(self._header.field(revision, entry.term), previous)
 
-    def _put_at_once(self, request: Put) -> int:
+    def _put_fast(self, request: Put) -> int:
         """
-        Carry out a put that neither returns nor keeps anything of the record before it, as most do not.
+        Apply a put on the fast path, unless it needs the previous record.
 
         Returns:
-            The store's revision after it; 0 for any other put, with which nothing is done.
+            The new store revision, or 0 if the put needs the general path and was not applied.
 
         Raises:
-            LeaseNotFoundError: As `_check_lease`.
+            LeaseNotFoundError: The put's lease does not exist.
         """
         if request.prev_kv or request.ignore_value or request.ignore_lease:
             return 0
@@ -126,7 +126,7 @@ class StoreApplier:
 
     def _deleting(self, request: DeleteRangeRequest, entry: Entry) -> Work[bytes]:
         transaction = self._store.write()
-        deleted, previous = yield from _Writing(transaction, self._lessor).delete_range(request, Pace())
+        deleted, previous = yield from _Writer(transaction, self._lessor).delete_range(request, Pace())
         header = self._header.field(transaction.end(), entry.term)
         return responses.delete_range_response(header, deleted, previous)
 
@@ -138,7 +138,7 @@ class StoreApplier:
             if len(operations) == 1:
                 kind, operation = operations[0]
                 if kind == txn.PUT:
-                    revision = self._put_at_once(operation)
+                    revision = self._put_fast(operation)
                     if revision:
                         header = self._header.field(revision, entry.term)
                         return responses.txn_put_response(header, succeeded, revision)
@@ -153,7 +153,7 @@ class StoreApplier:
         return begin(self._transacting(parts, succeeded, entry))
 
     def _put_all(self, puts: Sequence[txn.Operation], succeeded: bool, entry: Entry) -> bytes:
-        """Carry out the plain puts of the most common transactions, once their compares are evaluated."""
+        """Apply a transaction branch that consists only of plain puts."""
         if self._lessor.lease_of:
             for _, put in puts:
                 self._lessor.detach(put.key)
@@ -174,7 +174,7 @@ class StoreApplier:
         finally:
             view.end()
         transaction = store.write()
-        results = yield from txn.carry_out(_Writing(transaction, self._lessor), path, pace)
+        results = yield from txn.carry_out(_Writer(transaction, self._lessor), path, pace)
         header = self._header.field(transaction.end(), entry.term)
         return responses.txn_response(header, path.succeeded, results)
 
@@ -196,7 +196,7 @@ class StoreApplier:
 
     def _change_users(self, change: Callable[[AuthStore, Any], None], request: Any, entry: Entry) -> bytes:
         change(self._auth, request)
-        return self._current_header(entry)  # the responses have nothing else
+        return self._current_header(entry)  # these responses contain only a header
 
     def _authenticate(self, request: Any, entry: Entry) -> bytes:
         token = log_in(self._auth, request, entry.index)
@@ -222,7 +222,7 @@ class StoreApplier:
                 transaction.delete(key)
                 lessor.detach(key)
             keys = lessor.keys(lease_id, SLICE_KEYS)
-        lessor.revoke(lease_id)  # before the end, after which the batch may be sealed
+        lessor.revoke(lease_id)  # must precede end(), which may seal the backend batch
         return self._header.field(transaction.end(), entry.term)
 
     def _lease_checkpoint(self, request: LeaseCheckpointRequest, entry: Entry) -> bytes:
@@ -234,10 +234,7 @@ class StoreApplier:
         return self._header.field(self._store.revision, entry.term)
 
     def _check_lease(self, request: Put) -> None:
-        """
-        Raises:
-            LeaseNotFoundError: The lease that the key is to have does not exist.
-        """
+        """Raise `LeaseNotFoundError` if the put names a lease that does not exist."""
         if request.lease and request.lease not in self._lessor:
             raise LeaseNotFoundError
 
@@ -261,8 +258,8 @@ class StoreApplier:
         )
 
 
-class _Writing:
-    """Carries out requests on one write transaction, and tells the lessor which keys change."""
+class _Writer:
+    """A write transaction wrapper that executes requests and keeps lease attachments up to date."""
 
     __slots__ = ("_lease_of", "_lessor", "_transaction", "by_creation", "count", "range", "scan")
 
@@ -281,7 +278,7 @@ class _Writing:
         return revision
 
     def put(self, request: Put) -> bytes | None:
-        """Write a key; returns the previous record, if the request asks for it and there was one."""
+        """Write a key and return its previous record, if there is one and ``prev_kv`` is set."""
         transaction = self._transaction
         key, value, lease = request.key, request.value, request.lease
         previous = None
@@ -300,7 +297,7 @@ class _Writing:
         return previous if request.prev_kv else None
 
     def delete_range(self, request: DeleteRangeRequest, pace: Pace) -> Work[tuple[int, list[bytes]]]:
-        """Delete a range; returns how many keys there were, and their records if asked for."""
+        """Delete a key range; return the number deleted and, with ``prev_kv``, their records."""
         transaction = self._transaction
         start, end = request.key, interval_end(request.range_end)
         deleted = 0

@@ -1,8 +1,8 @@
 """
-Transactions: take apart, choose the path, check it, then carry it out.
+Transaction execution: unpack the request, choose the branch, validate it, then apply it.
 
-All compares, nested ones too, see the state before the transaction.  All that can be refused on the path
-taken is checked before the first write, so a transaction is carried out whole or not at all.
+All compares, including nested ones, see the state before the transaction. The chosen operations are validated
+before the first write, so a transaction is atomic.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _FIELD: dict[int, Callable[[Any], Any]] = {
     Compare.VALUE: attrgetter("value"),
     Compare.LEASE: attrgetter("lease"),
 }
-"""By target; the field has the same name in a ``KeyValue`` and in a ``Compare``."""
+"""Field getters by compare target; each works on both ``KeyValue`` and ``Compare``."""
 
 _HOLDS: dict[int, Callable[[Any, Any], bool]] = {
     Compare.EQUAL: eq,
@@ -43,7 +43,7 @@ _MISSING = KeyValue()
 
 
 def _always(found: object, wanted: object) -> bool:
-    """What an unknown operator finds, as in upstream."""
+    """Treat a compare with an unknown operator as true, as etcd does."""
     return True
 
 
@@ -52,23 +52,23 @@ _NUMBERS: dict[int, str] = {
     Compare.CREATE: "create_revision",
     Compare.MOD: "mod_revision",
 }
-"""By target, the fields that a store knows without reading the record."""
+"""The fields that the store can compare without reading the record, by compare target."""
 
 RANGE, PUT, DELETE_RANGE, TXN = "request_range", "request_put", "request_delete_range", "request_txn"
 
 Operation = tuple[str | None, Any]
 """
-A kind (the name of its field in ``RequestOp``) and its request; for a nested transaction a `Transaction`, and
-`Path` once the branch is known.  ``None`` is an operation without a request.
+A ``RequestOp`` field name (``None`` if unset) and its request. For a nested transaction the request is a
+`Transaction`, or a `Path` once its branch is chosen.
 """
 
 
 class Transaction(NamedTuple):
     """
-    A ``TxnRequest`` taken apart.
+    A ``TxnRequest`` unpacked into Python sequences.
 
-    Done once, on arrival: each access to a field of a protobuf message makes an object, which would cost
-    checking, choosing and carrying out more than their own work.
+    Requests are unpacked once, on arrival. Each protobuf field access allocates an object, which would
+    otherwise dominate the cost of validation and execution.
     """
 
     compares: Sequence[Compare]
@@ -78,13 +78,12 @@ class Transaction(NamedTuple):
 
 def take_apart(request: TxnRequest, operations_max: int = sys.maxsize) -> Transaction:
     """
-    Take apart a request, and the transactions nested in it.
+    Unpack a ``TxnRequest`` and its nested transactions.
 
     Args:
-        request: As it came.
-        operations_max: The budget, counted along a path of nested transactions.  A transaction above it will
-            be refused for its length alone, so its operations are left as they are: taking apart half a
-            million of them would hold up all other requests.
+        request: The parsed request.
+        operations_max: The operation limit along any path of nested transactions. A transaction above it is
+            left packed: it will be rejected anyway, and unpacking it could block the reactor.
     """
     compares, success, failure = request.compare, request.success, request.failure
     left = operations_max - max(len(compares), len(success), len(failure))
@@ -96,12 +95,12 @@ def take_apart(request: TxnRequest, operations_max: int = sys.maxsize) -> Transa
 
 
 def apart(request: TxnRequest | Transaction) -> Transaction:
-    """Take a transaction apart, unless it is: where a request arrived, that was done then."""
+    """Return a request as a `Transaction`, unpacking it if necessary."""
     return request if isinstance(request, Transaction) else take_apart(request)
 
 
 def requests(transaction: Transaction) -> Iterator[Any]:
-    """All that a transaction may ask for, and what is in those nested in it."""
+    """Yield the compares and operations of both branches, including those of nested transactions."""
     yield from transaction.compares
     for kind, request in (*transaction.success, *transaction.failure):
         if kind == TXN:
@@ -111,22 +110,22 @@ def requests(transaction: Transaction) -> Iterator[Any]:
 
 
 Asked = Message | PlainPut | Transaction
-"""What a client asked for, as it came or taken apart."""
+"""A client request, either as a protobuf message or in unpacked form."""
 
 
 def messages(asked: Asked) -> Iterator[Any]:
-    """The protobuf messages of what was asked for; of a transaction, what is in its branches."""
+    """Yield a request as a protobuf message or, for a `Transaction`, each compare and operation."""
     for one in requests(asked) if isinstance(asked, Transaction) else (asked,):
         yield one.message() if isinstance(one, PlainPut) else one
 
 
 def requests_in(kind: str, message: Any) -> Iterator[Any]:
     """
-    All that a committed request may ask for: itself, or what is in the branches of a transaction.
+    Yield a committed request itself or, for a transaction, each compare and operation.
 
     Args:
-        kind: As in `twistedetcd.apply.request.Request`.
-        message: Likewise; it may be taken apart already.
+        kind: The request's field name in ``InternalRaftRequest``.
+        message: The request, which may already be unpacked.
     """
     return messages(apart(message) if kind == "txn" else message)
 
@@ -146,7 +145,7 @@ def _operations(operations: Sequence[RequestOp], operations_max: int) -> Sequenc
 
 
 class Path(NamedTuple):
-    """The branch that a transaction takes, and so does each one nested in it."""
+    """The chosen branch of a transaction, with nested transactions resolved to their own branches."""
 
     succeeded: bool
     operations: Sequence[Operation]
@@ -156,13 +155,13 @@ def choose(
     view: ITransaction, transaction: Transaction, pace: Pace, succeeded: bool | None = None
 ) -> Work[Path]:
     """
-    Evaluate the compares, and those of the transactions nested in the branch taken.
+    Evaluate a transaction's compares, recursively, and return the chosen branch.
 
     Args:
         view: The state before the transaction.
-        transaction: The request, taken apart.
-        pace: Of all the work for this transaction.
-        succeeded: The result of `all_hold`, if it was called: then its own compares are not evaluated again.
+        transaction: The unpacked request.
+        pace: The transaction's work budget, which decides when to yield.
+        succeeded: The result of `all_hold`, if known, to avoid evaluating the top-level compares again.
     """
     if succeeded is None:
         succeeded = yield from _compare(view, transaction.compares, pace)
@@ -176,7 +175,7 @@ def choose(
 
 
 def _compare(view: ITransaction, compares: Sequence[Compare], pace: Pace) -> Work[bool]:
-    """As `all_hold`, for any compares, in slices."""
+    """Return whether all compares hold, yielding between slices of work."""
     for compare in compares:
         if pace.tired():
             yield
@@ -188,7 +187,7 @@ def _compare(view: ITransaction, compares: Sequence[Compare], pace: Pace) -> Wor
 
 
 def all_hold(store: IKV, compares: Sequence[Compare]) -> bool | None:
-    """Whether all compares hold, evaluated at once; ``None`` if that is too much, as ranges may be."""
+    """Return whether all compares hold, or ``None`` if they include a range or are too many for one step."""
     if len(compares) > SLICE_KEYS:
         return None
     hold = True
@@ -223,14 +222,14 @@ def _all_hold(view: ITransaction, compare: Compare, pace: Pace) -> Work[bool]:
 
 
 def _holds_of_nothing(compare: Compare) -> bool:
-    """Whether a compare holds for a missing key: its fields count as zero, but a value never matches."""
+    """Evaluate a compare on a missing key: numeric fields are zero, and a value compare always fails."""
     return compare.target != Compare.VALUE and _matches(compare, _MISSING)
 
 
 def _matches(compare: Compare, item: KeyValue) -> bool:
     holds = _HOLDS.get(compare.result, _always)
     get = _FIELD.get(compare.target)
-    # Upstream compares nothing when it does not know the target, and finds it equal.
+    # etcd treats the operands of an unknown target as equal.
     return holds(get(item), get(compare)) if get is not None else holds(0, 0)
 
 
@@ -246,19 +245,19 @@ def check(store: IReadView, path: Path, check_put: Callable[[PutRequest], None])
     Raises:
         EtcdError: The transaction is refused; nothing was changed.
     """
-    deleted: Intervals | None = None  # without keys that are put again; most transactions delete nothing
+    deleted: Intervals | None = None  # keys deleted and not put again; allocated on the first delete
     for kind, request in _flattened(path):
         if kind == RANGE:
             revision = request.revision
             if revision > store.revision:
                 raise FutureRevisionError
-            # Outside of transactions a negative revision means the current one; here it is a low one.
+            # A negative revision counts as compacted here, although a plain range treats it as current.
             if revision and revision < store.compact_revision:
                 raise CompactedError
         elif kind == PUT:
             key = request.key
-            # A put that keeps something needs the key before the transaction (upstream's rule), and no
-            # operation before it may have deleted it: upstream overlooks that, and its members die.
+            # As in etcd, ignore_value and ignore_lease require the key to exist before the transaction. It
+            # also must not be deleted by an earlier operation; etcd misses that case and crashes.
             keeps = request.ignore_value or request.ignore_lease
             if keeps and ((deleted and key in deleted) or not store.count(key, None)):
                 raise KeyNotFoundError
@@ -281,7 +280,7 @@ def _flattened(path: Path) -> Iterator[Operation]:
 
 
 def are_plain_puts(operations: Sequence[Operation]) -> bool:
-    """Whether all are puts that cannot be refused any more, and few enough to be done at once."""
+    """Return whether the operations are all plain puts, and few enough to apply without yielding."""
     plain = len(operations) <= SLICE_KEYS
     for kind, request in operations:
         plain = plain and kind == PUT and is_plain(request)
@@ -289,24 +288,24 @@ def are_plain_puts(operations: Sequence[Operation]) -> bool:
 
 
 def is_get(request: RangeRequest) -> bool:
-    """Whether a range has only a key."""
+    """Return whether a range request sets only its key."""
     return bool(request.key) and len(request.ListFields()) == 1
 
 
 def is_plain(put: PutRequest) -> bool:
-    """Whether a put has only a key and a value."""
+    """Return whether a put sets only its key and value."""
     return not (put.lease or put.prev_kv or put.ignore_value or put.ignore_lease)
 
 
 def carry_out(view: Any, path: Path, pace: Pace) -> Work[list[bytes]]:
     """
-    Do the operations of a path in order.
+    Execute the operations of a transaction's chosen branch in order.
 
     Args:
-        view: Reads see what was written before them.  Only a path that writes needs ``put`` and
-            ``delete_range``.
-        path: One that `check` did not refuse.
-        pace: Of all the work for this transaction.
+        view: A store view that reads its own writes. It needs ``put`` and ``delete_range`` only if the branch
+            writes.
+        path: The branch, already validated by `check`.
+        pace: The transaction's work budget, which decides when to yield.
 
     Returns:
         An encoded ``ResponseOp`` for each operation.
@@ -337,7 +336,7 @@ def carry_out(view: Any, path: Path, pace: Pace) -> Work[list[bytes]]:
 
 
 def is_read_only(transaction: Transaction) -> bool:
-    """Whether every operation of both branches is a range; a nested transaction never is."""
+    """Return whether both branches contain only ranges; a nested transaction counts as a write."""
     for kind, _ in transaction.success:
         if kind != RANGE:
             return False
@@ -345,13 +344,13 @@ def is_read_only(transaction: Transaction) -> bool:
 
 
 def is_serializable(transaction: Transaction) -> bool:
-    """Whether a read-only transaction may be answered from local state."""
+    """Return whether every range in a read-only transaction is serializable."""
     return all(request.serializable for _, request in (*transaction.success, *transaction.failure))
 
 
 def read(view: ITransaction, transaction: Transaction) -> Work[tuple[bool, list[bytes]]]:
     """
-    Carry out a read-only transaction; returns which branch was taken and the operations' responses.
+    Execute a read-only transaction; return whether its compares held and the encoded responses.
 
     Raises:
         CompactedError: A range asks below the compact revision.

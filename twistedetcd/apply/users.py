@@ -1,4 +1,4 @@
-"""Requests about users and roles, carried out on their store."""
+"""Apply user, role and authentication requests to the auth store."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ def _grant_permission(auth: AuthStore, request: Any) -> None:
 
 
 def _hash(request: Any) -> bytes:
-    """The hash in a request; the member that the client asked has put it there."""
+    """Decode the password hash that the proposing member added to the request."""
     try:
         return b64decode(request.hashedPassword, validate=True)
     except ValueError:  # not base64, or not even ASCII
-        raise NoPasswordUserError from None  # upstream says so, too
+        raise NoPasswordUserError from None  # the same error as etcd
 
 
 CHANGES: Mapping[str, Callable[[AuthStore, Any], None]] = {
@@ -56,20 +56,20 @@ CHANGES: Mapping[str, Callable[[AuthStore, Any], None]] = {
         request.role, request.key, request.range_end
     ),
 }
-"""How each kind of change is made; it raises `EtcdError` if it is refused, and has changed nothing then."""
+"""Handlers for auth changes, by request kind. On rejection they raise `EtcdError` and change nothing."""
 
 
 def log_in(auth: AuthStore, request: Any, index: int) -> str:
     """
-    Begin a session.  The member that the client asked has checked the password.
+    Create an auth session. The proposing member has already verified the password.
 
     Args:
         auth: The users.
         request: An ``InternalAuthenticateRequest``.
-        index: The entry's.
+        index: The Raft index of the entry.
 
     Returns:
-        The session's token.  It names the entry, so that a member that has not come so far can tell.
+        The session token. It includes the index, so that a lagging member can detect that it is behind.
 
     Raises:
         AuthNotEnabledError: Authentication was switched off meanwhile.
