@@ -40,7 +40,7 @@ from twistedetcd.wal.log import SegmentedWAL
 SECONDS = 25.0
 LOST = "or part of the log is lost"
 """In the text of a problem: a member notices by itself that something durable is missing."""
-RAFT = "its raft counts"
+RAFT = "Raft configuration"
 """Likewise: raft's members are others than the cluster's."""
 CHRONICLE = "elsewhere"
 """In the text of a problem: two members, or two lives of one, have different histories."""

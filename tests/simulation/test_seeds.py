@@ -135,4 +135,4 @@ class CommandTests(SynchronousTestCase):
         self.assertEqual(tuple(KINDS), kinds("all"))
         self.assertEqual(("crash", "pause"), kinds("crash,pause"))
         error = self.assertRaises(ValueError, kinds, "crash,flood")
-        self.assertIn("no kind of fault is called 'flood'; there are: crash, ", str(error))
+        self.assertIn("unknown fault kind 'flood'; choose from: crash, ", str(error))

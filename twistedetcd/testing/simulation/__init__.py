@@ -1,15 +1,14 @@
 """
-simulation: whole servers in one process, on one clock and one seed; disks, clocks and network misbehave.
+Deterministic in-process simulation of whole clusters, with disk, clock and network faults.
 
-``run.py`` puts a run together: a cluster of machines (``cluster.py``, ``machine.py``), clients that use all
-that is served (``clients.py``, ``watchers.py``), and what goes wrong (``nemesis.py``).  In the end everything
-is mended, and `twistedetcd.testing.checks` says whether what the clients saw is allowed.  The members report
-what they apply (``chronicle.py``).  ``python -m twistedetcd.testing.simulate --seed N`` replays a seed.
+``run.py`` combines a cluster (``cluster.py``, ``machine.py``), a workload (``ACTIONS`` in ``clients.py``,
+``watchers.py``) and faults (``KINDS`` in ``nemesis.py``). After recovery, `twistedetcd.testing.checks`
+verifies the client history against the applied changes (``chronicle.py``). ``python -m
+twistedetcd.testing.simulate --seed N`` replays a run.
 
-Yours to change: what clients do (``ACTIONS``), what goes wrong (``KINDS``).
-With care: what a crash leaves, and when what was done in a thread is known: tamer than the world finds
-nothing.
-Never: a clock, a random number that is not drawn from the seed, the iteration order of a set.
-Inside, imports point down: run; ending, nemesis; watchers, clients; requests; caller; calls; cluster;
+A run must not depend on real time, unseeded randomness or set iteration order. The crash and thread models
+must be at least as harsh as reality, or they hide bugs.
+
+Import layers, highest first: run; ending, nemesis; watchers, clients; requests; caller; calls; cluster;
 chronicle, machine; life; threads, journal; world; transcript.
 """

@@ -1,8 +1,8 @@
 """
-Users and their rights: in some runs every request needs a user, and one user's rights come and go.
+The authentication workload, which repeatedly grants and revokes one user's permission.
 
-That one, the ward, puts a key all the time.  Whether a put may succeed follows from when the right was given
-or taken; where that was under way, either answer will do.
+That user, ``ward``, puts a key continuously. Each put must succeed or fail according to the permission at the
+time; while a change is in flight, either result is valid.
 """
 
 from __future__ import annotations
@@ -32,18 +32,18 @@ if TYPE_CHECKING:
     from twistedetcd.testing.simulation.machine import Machine
 
 ROOT, EVERYBODY, WARD = "root", "everybody", "ward"
-"""The users: their passwords are their names."""
+"""The simulated user names, which are also their passwords."""
 KEY = b"ward"
 CHANGE_SECONDS = 2.0
-"""How long the ward has its right, and then not, on average."""
+"""Mean time between permission changes."""
 PUT_SECONDS = 0.3
 AGAIN_SECONDS = 0.5
 _ALL_KEYS = Permission(permType=Permission.READWRITE, key=b"\0", range_end=b"\0")
 _ITS_KEY = Permission(permType=Permission.READWRITE, key=KEY)
 
 
-def _beginnings() -> Iterator[Message]:
-    """What is asked for before authentication is on."""
+def _setup_requests() -> Iterator[Message]:
+    """Yield the requests that create the users and roles and enable authentication."""
     for name in (ROOT, EVERYBODY, WARD):
         yield AuthUserAddRequest(name=name, password=name)
         yield AuthRoleAddRequest(name=name)
@@ -54,12 +54,12 @@ def _beginnings() -> Iterator[Message]:
 
 class Administrator:
     """
-    Switches authentication on, and then changes the ward's rights.
+    A client that enables authentication, then toggles the write permission of the user ``ward``.
 
     Args:
-        caller: Makes its calls, as root.
-        ward: Makes the ward's.
-        machines: The machines whose members may be asked.
+        caller: Sends requests as root.
+        ward: Sends requests as ``ward``.
+        machines: The machines to send requests to.
     """
 
     def __init__(self, caller: Caller, ward: Caller, machines: Sequence[Machine]) -> None:
@@ -69,43 +69,43 @@ class Administrator:
         self._machines = machines
         self._stopped = False
         self._periods: list[tuple[float, float, bool]] = []
-        """From when until when the ward was certainly allowed to put its key, or certainly not."""
+        """The intervals in which the permission is known, as (start, end, allowed)."""
         self._since: tuple[float, bool] | None = None
         self._unknown: set[type[Message]] = set()
         """
-        What had an unknown outcome once.  A member that was suspended may still do it, so from then on the
-        opposite is not certain.
+        Request types that have had an unknown outcome. A suspended member may still execute such a request,
+        so the effect of the opposite change is no longer certain.
         """
 
     def run(self) -> list[Deferred[None]]:
-        """Go on until `stop`; each fires when its last thing is done."""
+        """Start the permission and put loops; their Deferreds fire once they finish after `stop`."""
         return [Deferred.fromCoroutine(self._run()), Deferred.fromCoroutine(self._put())]
 
     def stop(self) -> None:
-        """Change nothing more."""
+        """Stop sending permission changes and puts."""
         self._stopped = True
 
     async def _run(self) -> None:
-        for request in _beginnings():
-            await self._insist(request)
+        for request in _setup_requests():
+            await self._retry(request)
         while not self._stopped:
             await self._change(True)
             await self._change(False)
 
-    async def _insist(self, request: Message) -> None:
-        """Ask until it is known to be done: there may be no leader, or a member may be away."""
+    async def _retry(self, request: Message) -> None:
+        """Retry a request on random members until it is known to have been applied."""
         while not self._stopped:
             answer: Any = await self._caller.ask(self._random.choice(self._machines), request)
             if not isinstance(answer, Unknown | Refused) or "already exists" in str(answer):
                 return
-            if "not granted" in str(answer):  # a lost answer: it is taken away
+            if "not granted" in str(answer):  # an earlier attempt succeeded, but its response was lost
                 return
             if isinstance(answer, Unknown):
                 self._unknown.add(type(request))
             await self._caller.pause(AGAIN_SECONDS)
 
     async def _change(self, allowed: bool) -> None:
-        """Give the ward its right, or take it; and leave it at that for a while."""
+        """Grant or revoke the test user's permission, then wait for a random time."""
         clock = self._caller.world.clock
         if self._since is not None:
             since, before = self._since
@@ -114,7 +114,7 @@ class Administrator:
         giving = AuthRoleGrantPermissionRequest(name=WARD, perm=_ITS_KEY)
         taking = AuthRoleRevokePermissionRequest(role=WARD, key=KEY)
         change, opposite = (giving, taking) if allowed else (taking, giving)
-        await self._insist(change)
+        await self._retry(change)
         if not self._stopped:
             if type(opposite) not in self._unknown:
                 self._since = clock.seconds(), allowed
@@ -129,7 +129,7 @@ class Administrator:
             await self._ward.pause(self._random.expovariate(1 / PUT_SECONDS))
 
     def check(self) -> None:
-        """Report puts of the ward that were answered as at no time while they were under way."""
+        """Report puts whose result contradicts the permission in effect throughout the call."""
         world = self._caller.world
         for operation in self._ward.record.operations:
             if operation.client != self._ward.name or operation.returned_at is None:

@@ -1,4 +1,4 @@
-"""An application on a simulated machine, with a member in it: its reactor goes by the wall clock."""
+"""Simulation of a member embedded in an application whose reactor uses the wall clock."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from twistedetcd.timers import TimedCall, Timers
 
 class WallReactor(Timers):
     """
-    Timers that are due by a clock that can be set: when it is set back, they wait.
+    A simulated reactor whose timers follow the wall clock, so setting the clock back delays them.
 
     Args:
         clock: The machine's monotonic clock.
         offset: How far the wall clock is ahead of it.
 
     Attributes:
-        running: As with a reactor.
+        running: Always true; mirrors ``IReactorCore.running``.
     """
 
     running = True
@@ -44,7 +44,7 @@ class WallReactor(Timers):
             self._arm()
 
     def callFromThread(self, function: Callable[..., object], *arguments: Any) -> None:
-        """See ``IReactorFromThreads``: that does not wait for any clock."""
+        """Schedule a call immediately, regardless of wall clock changes."""
         self._clock.callLater(0, function, *arguments)
 
     def _arm(self) -> None:
@@ -65,7 +65,7 @@ class WallReactor(Timers):
 
 
 def steady_timers(reactor: WallReactor, clock: MachineClock) -> SteadyTimers:
-    """Return the timers that a member in that application runs on, and start what looks after them."""
+    """Return monotonic timers for an embedded member and start their periodic clock check."""
     timers = SteadyTimers(reactor, clock.seconds)
 
     def look() -> None:

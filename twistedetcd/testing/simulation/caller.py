@@ -1,4 +1,4 @@
-"""Calls members for a client, and records the requests and answers."""
+"""Send a simulated client's requests and record their outcomes."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ UNUSUAL = 0.2
 """The share of requests that are sent in a non-canonical encoding."""
 GAVE_UP = "gave up waiting"
 _LOG_IN = {error.message for error in (AuthOldRevisionError, InvalidAuthTokenError, UserEmptyError)}
-"""To whoever says that, etcd's clients log in."""
+"""The error texts that make etcd clients authenticate again."""
 _METHODS: dict[type[Message], Method] = {method.request: method for method in reversed([*METHODS.values()])}
-"""Of two with the same request, as Range and RangeStream have it, the first one."""
+"""The gRPC method for each request type; the first wins if several share one (Range, RangeStream)."""
 
 
 class Record:
-    """All that clients saw."""
+    """The history of operations and watches that clients observed."""
 
     def __init__(self) -> None:
         self.operations: list[Operation] = []
@@ -41,17 +41,17 @@ class Record:
 
 class Caller:
     """
-    One client's calls.
+    Sends and records the RPCs of one simulated client.
 
     Args:
         world: The simulated world.
-        name: The client's.
-        random: How its calls fare on the way.
-        road: How well it reaches members.
-        record: Gets every call and watch.
+        name: The client's name.
+        random: The source of message loss and delay.
+        road: The network conditions.
+        record: Collects every call and watch.
 
     Attributes:
-        user: Who it logs in as when requests need a user; the password is the same.
+        user: The user name and password to use when authentication is enabled.
     """
 
     def __init__(self, world: World, name: str, random: Random, road: Road, record: Record) -> None:
@@ -77,10 +77,10 @@ class Caller:
         Returns:
             Fires with the outcome.
         """
-        return _Asking(self, machine, request, timeout_seconds).answered
+        return _PendingCall(self, machine, request, timeout_seconds).answered
 
     def call(self, received: Any, ended: Any) -> ClientCall:
-        """Make a call of any kind, which is not recorded."""
+        """Create an RPC that is not recorded in the history."""
         return ClientCall(self.world, self.random, self.road, received, ended, self.headers)
 
     @property
@@ -95,12 +95,12 @@ class Caller:
         return request.SerializeToString()
 
     def refused(self, machine: Machine, text: str) -> None:
-        """Log in, if that is what a refusal asks for."""
+        """Authenticate again if the error text indicates a missing or stale token."""
         if self.user and text in _LOG_IN and not self._logging_in:
             self.log_in(machine)
 
     def log_in(self, machine: Machine) -> Deferred[None]:
-        """Get a token, for the calls from then on; fires when that was tried."""
+        """Request a token for later calls; the Deferred fires when the attempt completes."""
         self._logging_in = True
         request = AuthenticateRequest(name=self.user, password=self.user)
         return self.ask(machine, request).addCallback(self._logged_in)
@@ -111,14 +111,14 @@ class Caller:
             self._token = answer.token.encode()
 
     def pause(self, seconds: float) -> Deferred[None]:
-        """Do nothing for a while."""
+        """Return a Deferred that fires after ``seconds`` of simulated time."""
         over: Deferred[None] = Deferred()
         self.world.clock.callLater(seconds, over.callback, None)
         return over
 
 
-class _Asking:
-    """One call with one answer."""
+class _PendingCall:
+    """An in-flight RPC that expects one response and records its outcome."""
 
     def __init__(self, caller: Caller, machine: Machine, request: Message, timeout_seconds: float) -> None:
         method = _METHODS[type(request)]

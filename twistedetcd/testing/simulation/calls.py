@@ -1,8 +1,7 @@
 """
-A client's calls of a simulated member: gRPC's calls, without HTTP/2, over a network that takes its time.
+Simulated gRPC calls between clients and members, without HTTP/2.
 
-What goes to the member arrives late or never, and so does what comes back.  A stream loses nothing in its
-middle: it breaks.
+Messages in either direction may be delayed or lost. A loss breaks the stream, so streams never have gaps.
 """
 
 from __future__ import annotations
@@ -25,17 +24,17 @@ Header = tuple[bytes, bytes]
 REFUSED = "connection refused"
 """The error of a call that never reached the member."""
 HUNG_UP = "connection lost"
-"""The error of a call whose member is gone."""
+"""The error text for a call whose member exited."""
 
 
 @dataclass
 class Road:
     """
-    How well a client reaches members.
+    The network conditions between a client and the members.
 
     Attributes:
-        latency_seconds: The shortest and the longest time on the way.
-        drop: The chance that something is lost, for each way of a call or message.
+        latency_seconds: Minimum and maximum one-way latency.
+        drop: The probability of losing each message.
     """
 
     latency_seconds: tuple[float, float] = (0.0002, 0.003)
@@ -44,12 +43,12 @@ class Road:
 
 class Line:
     """
-    One direction of a call: what is sent arrives in order, until something is lost.
+    One direction of an RPC, which delivers messages in order until the first loss.
 
     Args:
-        world: Where.
-        random: What is lost, and how long all else takes.
-        road: How well it works.
+        world: The simulated world.
+        random: The source of message loss and delay.
+        road: The network conditions.
     """
 
     def __init__(self, world: World, random: Random, road: Road) -> None:
@@ -60,7 +59,7 @@ class Line:
         self.broken = False
 
     def carry(self, arrive: Callable[..., object], *arguments: Any) -> None:
-        """Call ``arrive`` at the other end, some time later, unless it is lost."""
+        """Call ``arrive`` after a random network delay, unless the message is lost."""
         random, road = self._random, self._road
         if road.drop and random.random() < road.drop:
             self.broken = True
@@ -73,14 +72,14 @@ class Line:
 
 class ClientCall:
     """
-    A call, as its client has it.
+    The client side of a simulated RPC.
 
     Args:
-        world: Where.
-        random: What is lost on the way, and how long all else takes.
-        road: How well members are reached.
+        world: The simulated world.
+        random: The source of message loss and delay.
+        road: The network conditions.
         received: Called with each message that comes back.
-        ended: Called once when the call is over, with a code, 0 if it went well, and a text.
+        ended: Called once with the final status code and message.
         headers: Metadata that goes with every call of the client.
     """
 
@@ -102,16 +101,16 @@ class ClientCall:
 
     @property
     def life(self) -> Life | None:
-        """The life of the member that it has reached."""
+        """The member process that received the call, or ``None``."""
         return None if self._member is None else self._member.life
 
     def begin(self, machine: Machine, path: str, message: bytes | None, *headers: Header) -> None:
         """
-        Call a member, which is not known to be there.
+        Start the call; it fails with UNAVAILABLE if the member is not serving.
 
         Args:
-            machine: Where it is, or not.
-            path: Which method.
+            machine: The target machine.
+            path: The gRPC method path.
             message: The one message of a unary call; ``None`` for a stream.
             headers: Metadata.
         """
@@ -133,11 +132,11 @@ class ClientCall:
         self._up.carry(self._tell, "message_received", message)
 
     def half_close(self) -> None:
-        """Send no more."""
+        """Close the client's sending side of the stream."""
         self._up.carry(self._tell, "half_closed")
 
     def give_up(self) -> None:
-        """Wait no longer; the member is told, unless that is lost."""
+        """Cancel the call. The notification to the member may be lost."""
         if not self.over:
             self.over = True
             self._up.carry(self._tell, "cancelled")
@@ -148,37 +147,37 @@ class ClientCall:
             member.life.clock.soon(member.told, what, *arguments)
 
     def arrived(self, message: bytes) -> None:
-        """Take a message that has come back."""
+        """Deliver a response message unless the call has ended."""
         if not self.over:
             self._received(message)
 
     def end(self, code: Code, text: str) -> None:
-        """End the call."""
+        """Deliver the call's final status, at most once."""
         if not self.over:
             self.over = True
             self._ended(code, text)
 
 
 class NoCertificate:
-    """A connection whose client shows no certificate."""
+    """A connection whose client presents no certificate."""
 
     common_name = None
 
 
 class MemberCall:
     """
-    The same call as the member's handlers have it: a `twistedetcd.protocols.calls.Call` to them.
+    The server side of a simulated RPC, which stands in for `twistedetcd.protocols.calls.Call`.
 
     Args:
-        life: The member's.
-        client: The other end.
-        down: The way there.
+        life: The member process.
+        client: The client side of the call.
+        down: The channel to the client.
         headers: Metadata.
 
     Attributes:
-        done: Whether there is nothing more to say.
-        queue: What waits for the client to read it: never anything.
-        connection: The client's.
+        done: Whether the call has finished.
+        queue: Always ``None``, because flow control is not simulated.
+        connection: A stub for the client's connection.
     """
 
     queue = None
@@ -195,7 +194,7 @@ class MemberCall:
         self._receiver: Receiver | None = None
 
     def begin(self, path: bytes, message: bytes | None) -> None:
-        """Hand the call to its method."""
+        """Dispatch the call to its method handler."""
         assert self.life.assembly is not None, "a member that serves was assembled"
         method = self.life.assembly.methods[path]
         call: Any = self
@@ -210,7 +209,7 @@ class MemberCall:
             self.told("half_closed")
 
     def told(self, what: str, *arguments: Any) -> None:
-        """Take what the client sent, or the news that it is gone."""
+        """Pass a client message, half-close or cancellation to the handler."""
         if self.done:
             return
         if what == "cancelled":
@@ -223,14 +222,14 @@ class MemberCall:
             getattr(self._receiver, what)(*arguments)
 
     def hung_up(self) -> None:
-        """Tell the client that the member is dead, unless that is lost."""
+        """Fail the call with UNAVAILABLE because the member exited. The notification may be lost."""
         self._down.carry(self._client.end, Code.UNAVAILABLE, HUNG_UP)
 
     def _over(self) -> None:
         self.done = True
         self.life.connected.pop(self, None)
 
-    # What handlers use.
+    # The interface used by RPC handlers.
 
     def reply(self, message: bytes) -> None:
         """See `twistedetcd.protocols.calls.Call.reply`."""
@@ -275,7 +274,7 @@ class MemberCall:
 
 
 def _cut(messages: bytes) -> Iterator[bytes]:
-    """Messages, each with its prefix, one by one."""
+    """Split length-prefixed gRPC messages and yield their payloads."""
     at = 0
     while at < len(messages):
         length = int.from_bytes(messages[at + 1 : at + 5], "big")

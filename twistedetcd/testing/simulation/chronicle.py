@@ -1,8 +1,7 @@
 """
-All changes of keys, as the members report them when they apply them.
+Record the key changes that members apply, and check that they agree.
 
-Each member has to report the same: a revision that differs between two of them, or between two lives of one,
-is noticed at once, and so is one that a member leaves out.
+A revision that differs between members or across a restart is reported immediately.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from twistedetcd.testing.simulation.world import World
 
 class Chronicle:
     """
-    All revisions, from the first on.
+    The history of every revision applied in the cluster.
 
     Args:
         world: The world whose members report them.
@@ -50,7 +49,7 @@ class Chronicle:
         Listener(self, life)
 
     def told(self, who: str, events: Sequence[bytes]) -> None:
-        """Take the events of some revisions from a member, in order, and compare them with the others'."""
+        """Record a member's watch events and report any revision that differs from earlier reports."""
         by_revision: dict[int, list[Event]] = {}
         for data in events:
             event = Event.FromString(data)
@@ -66,7 +65,7 @@ class Chronicle:
 
 @implementer(IWatchReceiver)
 class Listener:
-    """One life's own watch of all keys, from where its store is when it starts."""
+    """An internal watch on all keys that reports one member process's changes to the `Chronicle`."""
 
     ready = True
 
@@ -84,7 +83,7 @@ class Listener:
         return ()
 
     def compacted(self, watch: Any, compact_revision: int) -> None:
-        """See `IWatchReceiver`: other members have reported what it missed."""
+        """Resume the watch at the compact revision; other members have reported the missed events."""
         self._watches.watch(b"\0", b"", self, compact_revision)
 
 

@@ -1,8 +1,7 @@
 """
-Clients that use everything: keys, transactions, leases, locks, compactions; each asks any member.
+Simulated clients that send key, transaction, lease, lock and compaction requests to random members.
 
-What they may do is in `ACTIONS`, with how often.  A request that the members of this version do not serve is
-not in the table: nothing is asked for that is sure to be refused.
+`ACTIONS` lists the operations and their weights. It contains only requests that this version supports.
 """
 
 from __future__ import annotations
@@ -32,9 +31,9 @@ if TYPE_CHECKING:
     from twistedetcd.testing.simulation.machine import Machine
 
 LEASES_KEPT = 4
-"""How many of its last leases a client remembers."""
+"""Number of recent leases that a client keeps using."""
 BURST = 20
-"""How many puts make a burst."""
+"""Number of concurrent puts in a burst."""
 LOCKS = (b"lock/a", b"lock/b")
 LOCK_SECONDS = 8.0
 """How long a client waits for a lock."""
@@ -42,13 +41,13 @@ LOCK_SECONDS = 8.0
 
 class Client:
     """
-    One client, which does one thing after the other.
+    A simulated client that performs random operations sequentially.
 
     Args:
-        caller: Makes its calls.
-        number: Its number: part of the ids of its leases, so that no other client uses them.
-        machines: The machines whose members it may ask.
-        calls_per_second: How much it does while nothing holds it up.
+        caller: Sends and records the requests.
+        number: The client's number, which makes its lease IDs unique.
+        machines: The machines to send requests to.
+        calls_per_second: The mean operation rate, excluding time spent waiting for responses.
     """
 
     def __init__(
@@ -66,11 +65,11 @@ class Client:
         self._bounds = list(accumulate(ACTIONS.values()))
 
     def run(self) -> Deferred[None]:
-        """Go on until `stop`; fires when the last thing is done."""
+        """Start the workload; the Deferred fires once it finishes after `stop`."""
         return Deferred.fromCoroutine(self._run())
 
     def stop(self) -> None:
-        """Begin nothing more."""
+        """Stop after the current operation."""
         self._stopped = True
 
     async def _run(self) -> None:
@@ -81,7 +80,7 @@ class Client:
                 await self._actions[chosen](self)
 
     async def ask(self, request: Any, timeout_seconds: float = 5.0) -> Outcome:
-        """Ask any member."""
+        """Send a request to a random member and track the highest revision seen."""
         machine = self._random.choice(self._machines)
         answer = await self._caller.ask(machine, request, timeout_seconds)
         header = getattr(answer, "header", None)
@@ -89,7 +88,7 @@ class Client:
             self.requests.revision = max(self.requests.revision, header.revision)
         return answer
 
-    # What it may do.
+    # Workload operations.
 
     async def put(self) -> None:
         """Put a key."""
@@ -100,27 +99,27 @@ class Client:
         await gatherResults([ensureDeferred(self.put()) for _ in range(BURST)])
 
     async def delete(self) -> None:
-        """Delete a key, or some."""
+        """Delete a random key or key range."""
         await self.ask(self.requests.delete())
 
     async def get(self) -> None:
-        """Read the newest records."""
+        """Perform a linearizable read."""
         await self.ask(self.requests.range())
 
     async def get_serializable(self) -> None:
-        """Read what one member has."""
+        """Perform a serializable read."""
         await self.ask(self.requests.range(serializable=True))
 
     async def get_past(self) -> None:
-        """Read records of the past."""
+        """Read at an earlier revision."""
         await self.ask(self.requests.past())
 
     async def txn(self) -> None:
-        """A transaction of any kind."""
+        """Send a random transaction."""
         await self.ask(self.requests.txn())
 
     async def swap(self) -> None:
-        """Read a key, and put it if no other client has since."""
+        """Read a key, then update it by compare-and-swap."""
         request = self.requests.range(serializable=self._random.random() < 0.3)
         found = await self.ask(request)
         if isinstance(found, RangeResponse):
@@ -128,7 +127,7 @@ class Client:
             await self.ask(self.requests.swap(request.key, revision))
 
     async def compact(self) -> None:
-        """Forget some of the past."""
+        """Compact the history up to a recent revision."""
         await self.ask(self.requests.compaction())
 
     async def grant(self) -> int:
@@ -150,7 +149,7 @@ class Client:
         await self._with_lease(lambda lease: LeaseKeepAliveRequest(ID=lease))
 
     async def time_to_live(self) -> None:
-        """Ask how long a lease still lasts."""
+        """Query a lease's remaining TTL."""
         await self._with_lease(lambda lease: LeaseTimeToLiveRequest(ID=lease, keys=True))
 
     async def revoke(self) -> None:
@@ -166,7 +165,7 @@ class Client:
             await self.ask(UnlockRequest(key=answer.key))
 
     async def hash(self) -> None:
-        """Ask a member for its hash."""
+        """Send a HashKV request."""
         await self.ask(HashKVRequest())
 
     async def members(self) -> None:

@@ -1,4 +1,4 @@
-"""Some machines that form a cluster; those that are down are started again."""
+"""A cluster of simulated machines that restarts stopped members automatically."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from twistedetcd.testing.simulation.machine import Machine
 from twistedetcd.testing.simulation.world import World
 
 START_SECONDS = 0.5
-"""How often machines that are down are started."""
+"""Interval between attempts to restart stopped members."""
 
 
 class Cluster:
     """
-    A cluster.
+    The machines of a simulated cluster and their shared revision history.
 
     Args:
         world: The simulated world.
-        configs: The configurations of its founding members.
+        configs: The configurations of the initial members.
         flags: Flags of members that join later.
 
     Attributes:
-        machines: One for each member; the list is changed in place, so that all its holders see that.
+        machines: One per member. The list is shared with clients and mutated in place.
         added: How many members were added later.
         retired: Machines whose members were removed.
         chronicle: All changes of keys.
@@ -46,7 +46,7 @@ class Cluster:
         return Machine(self.world, config, self.random.random() < 0.7, number, self.entrance)
 
     def next_name(self) -> tuple[str, str]:
-        """Return the name and the peer URL of a machine that is to come."""
+        """Allocate the name and peer URL for a new machine."""
         self._named += 1
         return f"m{self._named}", f"http://10.0.0.{self._named}:2380"
 
@@ -58,7 +58,7 @@ class Cluster:
         self.added += 1
 
     def retire(self, machine: Machine) -> None:
-        """Take out a machine whose member was removed; what runs there goes on until it finds out."""
+        """Drop a removed member's machine from the cluster; its process runs until it detects the removal."""
         machine.note("is retired")
         machine.excused = "it was removed"
         machine.held = True
@@ -67,12 +67,12 @@ class Cluster:
 
     def entrance(self, machine: Machine) -> Entrance:
         """
-        Return what a new member must know of the cluster that it joins.
+        Return the member list and cluster ID for a joining member.
 
-        One of the others says it, on its peer port, whether it serves clients or not.
+        Any running peer can provide them, even before it serves clients.
 
         Raises:
-            MemberError: No member answers, or the one that does has not heard of the new member yet.
+            MemberError: No running member knows the new member yet.
         """
         for other in self.machines:
             life = other.life
@@ -83,7 +83,7 @@ class Cluster:
                     ourselves = ourselves._replace(name=machine.name)
                     others = [one for one in member.cluster.members if one.id != ourselves.id]
                     return Entrance(ourselves, tuple(sorted([*others, ourselves])), member.cluster_id)
-        raise MemberError("no member tells the member list")
+        raise MemberError("cannot fetch the member list from any peer")
 
     def start(self) -> None:
         """Start all members, and start each again whenever it is down and not held."""
@@ -93,7 +93,7 @@ class Cluster:
         self.world.clock.callLater(START_SECONDS, self.start)
 
     def leader(self) -> Machine | None:
-        """The leader, if there is one: of several that believe to lead, the last elected."""
+        """Return the machine of the leader with the highest term, or ``None``."""
         leaders = []
         for machine in self.machines:
             life = machine.life
@@ -105,24 +105,24 @@ class Cluster:
 
     @property
     def term(self) -> int:
-        """The latest term that any member is in."""
+        """The highest Raft term of any running member."""
         lives = [machine.life for machine in self.machines]
         assemblies = [life.assembly for life in lives if life is not None and life.assembly is not None]
         return max((assembly.member.node.raft.term for assembly in assemblies), default=0)
 
     def voters(self) -> list[Machine]:
-        """The machines of members that vote, as the leader knows them."""
+        """Return the machines of the voting members in the leader's configuration."""
         leader = self.leader()
         assert leader is not None and leader.life is not None and leader.life.assembly is not None
         voters = leader.life.assembly.member.node.raft.status().configuration.voters
         return [machine for machine in self.machines if machine.member_id in voters]
 
     def recovered(self) -> bool:
-        """Whether there is a leader, and every member serves."""
+        """Return whether there is a leader and every member is serving clients."""
         return self.leader() is not None and all(machine.serves for machine in self.machines)
 
     def wait_until(self, so: Callable[[], bool], seconds: float) -> bool:
-        """Let time pass until ``so`` returns true; false if it does not within ``seconds``."""
+        """Advance simulated time until ``so()`` is true; return false on timeout."""
         clock = self.world.clock
         until = clock.seconds() + seconds
         while not so():
@@ -134,11 +134,11 @@ class Cluster:
 
 def founding_configs(count: int, *flags: str) -> list[Config]:
     """
-    The configurations of a new cluster's members, called ``m1`` and so on.
+    Return the configurations of a new cluster's members, named ``m1``, ``m2`` and so on.
 
     Args:
-        count: How many.
-        flags: What all of them are given besides.
+        count: Number of members.
+        flags: Additional flags for every member.
     """
     urls = {f"m{number}": f"http://10.0.0.{number}:2380" for number in range(1, count + 1)}
     return [_config(name, url, urls, *flags) for name, url in urls.items()]
@@ -146,13 +146,13 @@ def founding_configs(count: int, *flags: str) -> list[Config]:
 
 def joining_config(name: str, url: str, others: Mapping[str, str], *flags: str) -> Config:
     """
-    The configuration of a member that joins a cluster.
+    Return the configuration of a member that joins an existing cluster.
 
     Args:
         name: Its name.
         url: Its peer URL.
-        others: Those of the others, by name.
-        flags: What it is given besides.
+        others: The existing members' peer URLs, by name.
+        flags: Additional flags.
     """
     return _config(name, url, {**others, name: url}, "--initial-cluster-state=existing", *flags)
 

@@ -1,4 +1,4 @@
-"""The end of a run: when all is quiet, what each member holds is read from it."""
+"""Read and compare the members' final state at the end of a simulation."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ if TYPE_CHECKING:
     from twistedetcd.testing.simulation.machine import Machine
 
 READ_SECONDS = 10.0
-"""How long one member's history may take to be read."""
+"""Timeout for reading one member's history."""
 
 
 class UnreadableError(Exception):
-    """A member that should be well does not answer with what it holds."""
+    """A member's data could not be read after all faults had ended."""
 
 
 def check_membership(cluster: Cluster) -> None:
-    """Check that all members know the same members, users and alarms, and their rafts the same members."""
+    """Check that members agree on membership, auth and alarms, and that Raft's configuration matches."""
     first: tuple[str, object] | None = None
     rest: tuple[str, object] | None = None
     for machine in cluster.machines:
@@ -47,23 +47,23 @@ def check_membership(cluster: Cluster) -> None:
         learners = tuple(number for number, is_learner, _ in known if is_learner)
         if configuration != ConfState(voters, learners):
             cluster.world.problem(
-                machine.name, f"its raft counts {configuration}, and the members are {known}"
+                machine.name, f"Raft configuration {configuration} does not match members {known}"
             )
         if first is None:
             first = machine.name, known
         elif first[1] != known:
-            cluster.world.problem(machine.name, f"knows {known} as members, and {first[0]} {first[1]}")
-        others = _beside_keys(member)
+            cluster.world.problem(machine.name, f"has members {known}, but {first[0]} has {first[1]}")
+        others = _auth_and_alarms(member)
         if rest is None:
             rest = machine.name, others
         elif rest[1] != others:
-            cluster.world.problem(machine.name, f"has {others} beside its keys, and {rest[0]} {rest[1]}")
+            cluster.world.problem(machine.name, f"has auth and alarms {others}, but {rest[0]} has {rest[1]}")
         if machine.told_removed:
-            cluster.world.problem(machine.name, "was told that it is removed, and is a member")
+            cluster.world.problem(machine.name, "was notified of its removal but is still a member")
 
 
-def _beside_keys(member: EtcdServer) -> object:
-    """Users, roles and alarms."""
+def _auth_and_alarms(member: EtcdServer) -> object:
+    """Return a member's users, roles and alarms in comparable form."""
     auth = member.auth
     return (
         (auth.enabled, auth.revision),
@@ -75,38 +75,38 @@ def _beside_keys(member: EtcdServer) -> object:
 
 async def read_history(caller: Caller, machine: Machine, revision: int) -> Witness:
     """
-    What a member holds: the records at its compact revision, and every change from there on.
+    Read a member's keys at its compact revision, and every later change.
 
     Args:
-        caller: Reads it.
-        machine: Where it is.
-        revision: The last one.
+        caller: Sends the requests.
+        machine: The member's machine.
+        revision: The last revision to read.
 
     Raises:
-        UnreadableError: It does not answer.
+        UnreadableError: The member returned an error or timed out.
         ValueError: A revision is missing.
     """
     hashed = await caller.ask(machine, HashKVRequest(revision=revision))
     if not isinstance(hashed, HashKVResponse):
-        raise UnreadableError(f"{machine.name} gives no hash: {hashed}")
+        raise UnreadableError(f"{machine.name}: HashKV failed: {hashed}")
     compacted = hashed.compact_revision
     base: list[KeyValue] = []
     if compacted > 1:
         request = RangeRequest(key=b"\0", range_end=b"\0", revision=compacted, serializable=True)
         found = await caller.ask(machine, request)
         if not isinstance(found, RangeResponse):
-            raise UnreadableError(f"{machine.name} gives no keys at {compacted}: {found}")
+            raise UnreadableError(f"{machine.name}: range failed at revision {compacted}: {found}")
         base = list(found.kvs)
     first = max(compacted, 1)
-    events = await _Reading(caller, machine, first + 1, revision).done if revision > first else []
+    events = await _EventReader(caller, machine, first + 1, revision).done if revision > first else []
     by_revision: dict[int, list[Event]] = {}
     for event in events:
         by_revision.setdefault(event.kv.mod_revision, []).append(event)
     return Witness([Change(*change) for change in by_revision.items()], base, first)
 
 
-class _Reading:
-    """Reads all events of some revisions."""
+class _EventReader:
+    """A watch that collects all events in a range of revisions."""
 
     def __init__(self, caller: Caller, machine: Machine, start: int, until: int) -> None:
         self._machine = machine
@@ -129,4 +129,4 @@ class _Reading:
 
     def _late(self) -> None:
         self._call.give_up()
-        self.done.errback(UnreadableError(f"{self._machine.name} does not tell of revision {self._until}"))
+        self.done.errback(UnreadableError(f"{self._machine.name}: timed out reading revision {self._until}"))

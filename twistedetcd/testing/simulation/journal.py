@@ -1,4 +1,4 @@
-"""An engine for simulated disks: in memory, and durable by way of a journal."""
+"""An in-memory backend made durable by a journal on a simulated disk."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.interfaces import Batch, IBackend, IFiles
 
 _HEAD_BYTES = 12
-_GONE = 0xFFFF_FFFF  # stands for the length of a value that is deleted
+_GONE = 0xFFFF_FFFF  # the value length that marks a deletion
 
 
 @implementer(IBackend)
 class JournalBackend(MemoryBackend):
     """
-    Each batch is one record of a file, written and synced; an engine that is opened reads them all.
+    A backend that appends and fsyncs each batch to a journal, and replays the journal when opened.
 
-    After a crash it holds all batches up to the first that is not whole.
+    After a crash, replay stops at the first incomplete record.
 
     Args:
         files: The disk.
-        directory: Where on it; the file is called ``journal``.
+        directory: The directory of the ``journal`` file.
     """
 
     durable = True
@@ -35,7 +35,7 @@ class JournalBackend(MemoryBackend):
         self._offset = self._count = 0
         while (batch := self._read()) is not None:
             super().write(batch)
-        # What reads back may not be on the disk, even if it is synced now: a sync of before may have failed.
+        # Rewrite the journal: after a failed fsync, data can be readable yet skipped by later fsyncs.
         self._file.write(0, self._file.read(0, self._offset))
         self._file.sync()
         files.sync_directory(directory)
@@ -61,7 +61,7 @@ class JournalBackend(MemoryBackend):
 
 
 def _encode(batch: Batch) -> bytes:
-    """The same bytes for the same batch, in whatever process."""
+    """Encode a batch deterministically."""
     parts: list[bytes] = [b"journal"]
     for bucket, values in batch.items():
         parts += [_sized(bucket), len(values).to_bytes(4, "big")]
@@ -88,7 +88,7 @@ def _decode(data: bytes) -> Batch:
 
 
 class _Reader:
-    """Goes through a record."""
+    """A cursor over the fields of a journal record."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data

@@ -1,4 +1,4 @@
-"""Clients that keep a lease alive for long, with a key that is there as long as they are."""
+"""Simulated clients that attach a key to a lease and keep renewing the lease."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ if TYPE_CHECKING:
 
 class Keeper:
     """
-    A client that keeps a lease alive, and then another.
+    A client that repeatedly grants a lease and keeps it alive for a random time.
 
     Args:
-        caller: Makes its calls.
-        number: Its number: part of the ids of its leases, so that no other client uses them.
-        machines: The machines whose members it may ask; it stays with one as long as that answers.
+        caller: Sends and records the requests.
+        number: The client's number, which makes its lease IDs unique.
+        machines: The candidate machines; the client switches when a keepalive fails.
     """
 
     def __init__(self, caller: Caller, number: int, machines: Sequence[Machine]) -> None:
@@ -40,11 +40,11 @@ class Keeper:
         self._stopped = False
 
     def run(self) -> Deferred[None]:
-        """Go on until `stop`; fires when the last thing is done."""
+        """Start the workload; the Deferred fires once it finishes after `stop`."""
         return Deferred.fromCoroutine(self._run())
 
     def stop(self) -> None:
-        """Keep no lease alive any longer."""
+        """Stop granting and renewing leases."""
         self._stopped = True
 
     async def _run(self) -> None:

@@ -1,4 +1,4 @@
-"""One life of a simulated member: from its start to its stop, crash or end by itself."""
+"""A simulated member process, from startup to shutdown or crash."""
 
 from __future__ import annotations
 
@@ -21,34 +21,34 @@ if TYPE_CHECKING:
     from twistedetcd.testing.simulation.machine import Machine
 
 SEGMENT_BYTES = 32 * 1024
-"""Segments of the log are so short that there are many."""
+"""The WAL segment size, kept small to exercise segment rotation."""
 APPLIED_BYTES = 8 * 1024
-"""A start keeps so few of the entries that the engine has that other members may lack some."""
+"""Bytes of applied entries retained at startup, kept small so that lagging peers may need a snapshot."""
 UPTIME_SECONDS_MAX = 1_000_000.0
-"""A clock may show anything up to that when a life begins: nothing durable may go by it."""
+"""Maximum initial value of the monotonic clock, randomized to expose durable state that depends on it."""
 
 
 class Hangup(Protocol):
     """A client that is connected to the member."""
 
     def hung_up(self) -> None:
-        """Take the news that the member is gone."""
+        """Handle the loss of the connection to the member."""
 
 
 class Life:
     """
-    A life.
+    One run of a member process on a simulated machine.
 
     Args:
         machine: The machine.
 
     Attributes:
-        clock: The machine's clock, and all that happens there in this life.
-        reactor: That of the application that the member is part of; ``None`` if it has a process of its own.
+        clock: The monotonic clock that schedules all of this process's work.
+        reactor: The embedding application's reactor, or ``None`` for a standalone member.
         assembly: The member; ``None`` until it has read its disk.
         serves: Whether clients can be served.
-        dead: Whether it is over: nothing that it still does is visible from outside.
-        connected: The clients connected to it; a dictionary for its order.
+        dead: Whether the process has ended; any remaining work has no visible effect.
+        connected: The connected clients, in a dict for deterministic order.
     """
 
     def __init__(self, machine: Machine) -> None:
@@ -72,7 +72,7 @@ class Life:
         return "serving" if self.serves else "starting"
 
     def begin(self) -> None:
-        """Start, as soon as the machine does anything."""
+        """Schedule the member's startup."""
         self.clock.callLater(0, self._begin)
 
     def _begin(self) -> None:
@@ -88,7 +88,7 @@ class Life:
     def _host(self, joined: Entrance | None) -> Host:
         machine, files = self.machine, self.machine.files
         clock = self.clock if self.reactor is None else steady_timers(self.reactor, self.clock)
-        # Chance of this life only: what one draws does not depend on how the one before ended.
+        # Seed each process separately, so that its randomness is independent of the previous one's.
         random = machine.world.random(f"life {self.number} of {machine.name}")
         worker = SimulatedThreads(self.clock, files, random, 2)
         return Host(
@@ -123,7 +123,7 @@ class Life:
             self._stopped_itself(failure.value)
 
     def _stopped_itself(self, error: BaseException | None) -> None:
-        """End the process, once what runs there now is over."""
+        """Schedule the process's exit after a fatal error, and report the error if it is unexpected."""
         if self.dead or self._stopping:
             return
         self._stopping = True
@@ -143,7 +143,7 @@ class Life:
             self.machine.world.problem(self.machine.name, f"raised: {failure.getTraceback()}")
 
     def stop(self) -> None:
-        """Stop in order."""
+        """Schedule a graceful shutdown."""
         self.clock.callLater(0, self._stop)
 
     def _stop(self) -> None:
@@ -163,13 +163,13 @@ class Life:
             try:
                 self._closers.pop()()
             except OSError as error:
-                if not (machine.excused or self.dead):  # dead: the power failed in the middle of it
+                if not (machine.excused or self.dead):  # dead: power was lost while closing
                     machine.world.problem(machine.name, f"was not closed: {error}")
         if not self.dead:
             machine.exited("it was asked to")
 
     def end(self) -> None:
-        """End it at once."""
+        """Terminate the process immediately and drop its connections."""
         if not self.dead:
             self.dead = True
             self.serves = False

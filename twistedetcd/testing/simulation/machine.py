@@ -1,4 +1,4 @@
-"""A simulated machine: a disk, a clock and threads of its own, and a member that lives there now and then."""
+"""A simulated machine with its own disk, clock and threads, which runs one member."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from twistedetcd.testing.simulation.life import Life
 from twistedetcd.testing.simulation.world import World
 
 EPOCH_SECONDS = 1_700_000_000.0
-"""What wall clocks show, about."""
+"""The base Unix time of simulated wall clocks."""
 
 
 @dataclass
 class Pace:
     """
-    How fast a machine's disk is, in seconds.
+    A simulated disk's latencies, in seconds.
 
     Attributes:
-        sync: A sync takes that long on average.
-        write: Any other change does.
+        sync: Mean fsync latency.
+        write: Latency of every other modification.
     """
 
     sync: float = 0.002
@@ -34,33 +34,33 @@ class Pace:
 
 
 class PowerCutError(OSError):
-    """Nothing reaches the disk any more: the machine is about to stop."""
+    """A disk operation failed because the simulated machine lost power."""
 
 
 class Machine:
     """
-    A machine.
+    A simulated host whose disk survives member restarts, with methods to inject faults.
 
     Args:
         world: The simulated world.
         config: The configuration of its member.
-        sync_in_thread: Whether its log is synced in a thread.
-        number: The id of its member; ``None`` for that of a founder.
-        entrance: Called for a member that joins, to find out about the cluster.
+        sync_in_thread: Whether the WAL is fsynced in a thread.
+        number: The member ID, or ``None`` to derive it as for an initial member.
+        entrance: Returns the cluster information for a joining member.
 
     Attributes:
         member_id: The id of its member.
         files: Its disk.
-        life: The member that runs; ``None`` when none does.
-        lives: How many have begun.
+        life: The running member process, or ``None``.
+        lives: Number of times the member has started.
         pace: How fast its disk is.
-        disk_error: What its disk refuses every change with; ``None`` when it works.
-        excused: Why the member may have to stop by itself; empty when there is no reason.
-        is_application: Whether its member is part of an application, whose reactor goes by the wall clock.
+        disk_error: The errno with which disk writes fail, or ``None``.
+        excused: The reason why a fatal error is expected, or empty if none is.
+        is_application: Whether the member is embedded in an application with a wall-clock reactor.
         wall_offset: How far the wall clock is ahead of the monotonic one.
-        held: Whether it must not be started.
-        forgetful: Whether its member's engine keeps nothing over the end of a process, and the log has to.
-        told_removed: Whether the member stopped since others said that it is removed.
+        held: Whether automatic restart is disabled.
+        forgetful: Whether the backend is in memory only, so that recovery relies on the WAL.
+        told_removed: Whether the member stopped because peers reported its removal.
     """
 
     def __init__(
@@ -84,7 +84,7 @@ class Machine:
         self.is_application = wall.random() < 0.5
         self.wall_offset = EPOCH_SECONDS + wall.uniform(-1.0, 1.0)
         self.pace = Pace()
-        self.files = self._dressed(SimulatedFiles(world.random(f"disk {self.name}")))
+        self.files = self._instrument(SimulatedFiles(world.random(f"disk {self.name}")))
         self.life: Life | None = None
         self.lives = 0
         self.disk_error: int | None = None
@@ -99,41 +99,41 @@ class Machine:
 
     @property
     def serves(self) -> bool:
-        """Whether clients can be served."""
+        """Whether the member is running and serving clients."""
         return self.life is not None and self.life.serves
 
     @property
     def paused(self) -> bool:
-        """Whether nothing happens there, though time goes on."""
+        """Whether the member process is paused."""
         return self.life is not None and self.life.clock.paused
 
     def note(self, text: str) -> None:
         """Write a line into the transcript."""
         self.world.note(self.name, text)
 
-    # Life and death.
+    # Process lifecycle.
 
     def start(self) -> None:
-        """Start the member, with what is on the disk."""
+        """Start the member from the data on its disk."""
         assert self.life is None, "it runs already"
         if self.disk_error is None and self.files.capacity_bytes is None:
             self.excused = "it has not joined yet" if must_join(self.config, self.files) else ""
         self.lives += 1
-        self.note(f"starts, for the {self.lives}. time")
+        self.note(f"starts (run {self.lives})")
         self.life = Life(self)
         self.life.begin()
 
     def crash(self, chance: float | None = None) -> None:
-        """Cut the power; what was not synced is there with that chance, which is drawn if not given."""
+        """Simulate power loss. Unsynced writes survive with probability ``chance`` (random by default)."""
         self._left_until_cut = None
         if self.life is not None:
             self.note("crashes")
             self.life.end()
             self.life = None
-        self.files = self._dressed(self.files.crashed(chance))
+        self.files = self._instrument(self.files.crashed(chance))
 
     def kill(self) -> None:
-        """Kill the process: the disk loses nothing, but the system may forget what it read from it."""
+        """Kill the member process. Its writes survive, but the page cache may be evicted."""
         if self.life is not None:
             self.note("is killed")
             self.life.end()
@@ -143,13 +143,13 @@ class Machine:
             self.files.evict()
 
     def stop(self) -> None:
-        """Ask the member to stop in order; some time later it is gone."""
+        """Begin a graceful shutdown of the member."""
         if self.life is not None:
             self.note("is asked to stop")
             self.life.stop()
 
     def exited(self, reason: str) -> None:
-        """Note that the process has ended by itself."""
+        """Clean up after the member process has exited."""
         self.note(f"has stopped: {reason}")
         assert self.life is not None, "it did not run"
         self.life.end()
@@ -160,7 +160,7 @@ class Machine:
 
     def entrance(self) -> Entrance | None:
         """
-        Return what a member that joins has to know; ``None`` for others.
+        Return the cluster information for a joining member, or ``None`` if it need not join.
 
         Raises:
             MemberError: No other member answers.
@@ -170,7 +170,7 @@ class Machine:
         return self._entrance(self)
 
     def pause(self) -> None:
-        """Pause the machine, while its clock goes on."""
+        """Pause the member process while its clock keeps running."""
         if self.life is not None:
             self.note("is paused")
             self.life.clock.pause()
@@ -189,43 +189,43 @@ class Machine:
             self.life.clock.suspend()
 
     def resume(self) -> None:
-        """Let the machine go on."""
+        """Resume a paused or suspended machine."""
         if self.life is not None:
-            self.note("goes on")
+            self.note("resumes")
             self.life.clock.resume()
 
     def cut_power_after(self, changes: int, only_syncs: bool = False) -> None:
-        """Cut the power in the middle of the change to the disk, or of the sync, after so many more."""
+        """Schedule a power loss after ``changes`` more disk writes, or fsyncs if ``only_syncs`` is set."""
         self._left_until_cut, self._only_syncs = changes, only_syncs
 
     def fill_disk(self, free_bytes: int) -> None:
-        """Leave only so much room on the disk."""
+        """Limit the disk's free space to ``free_bytes``."""
         self.note(f"has {free_bytes} bytes left on its disk")
         self.excused = "its disk was full"
         self.files.capacity_bytes = None
         self.files.capacity_bytes = self.files.used_bytes + free_bytes
 
     def break_disk(self, only_syncs: bool = False) -> None:
-        """Have the disk refuse every change from now on, or take it and fail to sync."""
+        """Make every disk write, or only fsyncs, fail with EIO."""
         self.note(f"has a disk that refuses{' to sync' if only_syncs else ''}")
         self.excused = "its disk refused"
         self.disk_error, self._fails_only_syncs = errno.EIO, only_syncs
 
     def slow_disk(self, factor: float) -> None:
-        """Make the disk so many times slower than usual."""
+        """Multiply the disk's normal latency by ``factor``."""
         self.note(f"has a disk that is {factor:g} times slower")
         self._slow = factor
 
     def keep_power(self) -> None:
-        """Cancel a power cut that was still to come."""
+        """Cancel a scheduled power loss."""
         self._left_until_cut = None
 
     def mend_disk(self) -> None:
-        """Have the disk work, with room, and as fast as usual; what stopped meanwhile stays so."""
+        """Clear all disk faults, without restarting a member that they stopped."""
         self.files.capacity_bytes = self.disk_error = None
         self._slow = 1.0
 
-    def _dressed(self, files: SimulatedFiles) -> SimulatedFiles:
+    def _instrument(self, files: SimulatedFiles) -> SimulatedFiles:
         files.before.append(self._before)
         files.seconds = self._seconds
         return files
@@ -244,7 +244,7 @@ class Machine:
             self._left_until_cut -= 1
             if self._left_until_cut < 0 and self.life is not None:
                 self.note(f"loses its power at {what} {path}")
-                # Nothing that it still does is visible from outside.
+                # End the process now, so that its remaining work has no visible effect.
                 self.life.end()
                 self.world.clock.callLater(0, self.crash)
                 raise PowerCutError(errno.EIO, os.strerror(errno.EIO), path)

@@ -1,7 +1,8 @@
 """
-What goes wrong, by the seed: each fault begins at some time, on some machine, and ends again.
+Seeded fault injection: each fault has a random start time, target and duration.
 
-The kinds are in `KINDS`; a run may be limited to some of them.
+`KINDS` lists the faults, and a run may be restricted to a subset. Each fault function returns a callable that
+ends the fault.
 """
 
 from __future__ import annotations
@@ -15,22 +16,22 @@ from twistedetcd.testing.simulation.machine import Machine
 from twistedetcd.testing.simulation.operator import Operator
 
 FAULT_SECONDS = (0.7, 2.0, 3.0, 6.0)
-"""How often a fault begins, on average: one of these by the seed."""
+"""The choices for the mean interval between faults; each seed picks one."""
 FEW_KINDS = 5
-"""Of more kinds of faults each seed has only some: all together hide what a few bring about."""
+"""With more fault kinds than this, each seed uses a random subset, since faults can mask each other."""
 
 End = Callable[[], None]
 
 
 class Nemesis:
     """
-    Begins and ends the faults of a run.
+    The fault injector of a simulation run.
 
     Args:
         cluster: The cluster.
-        kinds: Which kinds of faults.
-        road: How clients reach members, which gets worse with the kind ``clients``.
-        operator: Changes the membership, with the kinds ``members`` and ``transfer``.
+        kinds: Names of the enabled faults.
+        road: The client network, which the ``clients`` fault degrades.
+        operator: Executes the ``members`` and ``transfer`` faults.
     """
 
     def __init__(self, cluster: Cluster, kinds: Sequence[str], road: Road, operator: Operator) -> None:
@@ -44,39 +45,39 @@ class Nemesis:
         self._pause_seconds = self.random.choice(FAULT_SECONDS)
         cluster.world.note("", f"every {self._pause_seconds} s: {', '.join(self._kinds) or 'nothing'}")
         self._stopped = not kinds
-        self._under_way: dict[int, End] = {}
+        self._active: dict[int, End] = {}
         self._count = 0
 
     def start(self) -> None:
-        """Begin."""
+        """Schedule the next fault."""
         if not self._stopped:
             self.cluster.world.clock.callLater(self.random.expovariate(1 / self._pause_seconds), self._next)
 
     def stop(self) -> None:
-        """End all faults, and begin no more."""
+        """End all active faults and stop injecting new ones."""
         self._stopped = True
-        for number in list(self._under_way):
+        for number in list(self._active):
             self._end(number)
         for machine in self.cluster.machines:
             machine.keep_power()
-        self.cluster.world.note("", "everything is mended")
+        self.cluster.world.note("", "all faults have ended")
 
     def _next(self) -> None:
         if not self._stopped:
             begin, least, most = KINDS[self.random.choice(self._kinds)]
             end = begin(self)
             self._count += 1
-            self._under_way[self._count] = end
+            self._active[self._count] = end
             self.cluster.world.clock.callLater(self.random.uniform(least, most), self._end, self._count)
             self.start()
 
     def _end(self, number: int) -> None:
-        end = self._under_way.pop(number, None)
+        end = self._active.pop(number, None)
         if end is not None:
             end()
 
     def victim(self) -> Machine:
-        """A machine, the leader's rather than another."""
+        """Choose a random machine, with a bias toward the leader."""
         leader = self.cluster.leader()
         if leader is not None and self.random.random() < 0.4:
             return leader
@@ -84,7 +85,7 @@ class Nemesis:
 
 
 def crash(nemesis: Nemesis) -> End:
-    """The power fails, now or in the middle of something, and comes back."""
+    """Cut a machine's power, immediately or during a later disk operation."""
     random, machine = nemesis.random, nemesis.victim()
     if random.random() < 0.5:
         machine.cut_power_after(random.randrange(40), only_syncs=random.random() < 0.5)
@@ -93,25 +94,25 @@ def crash(nemesis: Nemesis) -> End:
 
 
 def away(nemesis: Nemesis) -> End:
-    """A machine is down for so long that the others forget what it has missed."""
+    """Crash a machine for long enough that its peers compact the entries it misses."""
     return crash_and_hold(nemesis.victim())
 
 
 def crash_and_hold(machine: Machine) -> End:
-    """The power fails, and does not come back before the end."""
+    """Crash a machine and keep it down until the fault ends."""
     machine.crash()
     return _hold(machine)
 
 
 def crash_all(nemesis: Nemesis) -> End:
-    """The power fails everywhere."""
+    """Cut the power to all machines at once."""
     for machine in nemesis.cluster.machines:
         machine.crash()
     return _nothing
 
 
 def kill(nemesis: Nemesis) -> End:
-    """A process is killed, and started again."""
+    """Kill a member process and keep it down until the fault ends."""
     machine = nemesis.victim()
     machine.kill()
     return _hold(machine)
@@ -127,20 +128,20 @@ def _hold(machine: Machine) -> End:
 
 
 def stop(nemesis: Nemesis) -> End:
-    """A member is stopped in order, and started again."""
+    """Stop a member gracefully; the cluster then restarts it."""
     nemesis.victim().stop()
     return _nothing
 
 
 def pause(nemesis: Nemesis) -> End:
-    """A machine does nothing for a while."""
+    """Pause a member process while its clock keeps running."""
     machine = nemesis.victim()
     machine.pause()
     return machine.resume
 
 
 def partition(nemesis: Nemesis) -> End:
-    """Some members do not reach the others, in one direction or in both."""
+    """Partition some members from the rest, in one or both directions."""
     random, cluster = nemesis.random, nemesis.cluster
     ids = [machine.member_id for machine in cluster.machines]
     inside = random.sample(ids, random.randint(1, max(1, len(ids) // 2)))
@@ -155,7 +156,7 @@ def partition(nemesis: Nemesis) -> End:
 
 
 def depose(nemesis: Nemesis) -> End:
-    """A leader is cut off and paused; when it goes on, it does not notice at once that another one leads."""
+    """Isolate and pause the leader, so that it resumes unaware of its successor."""
     random, cluster = nemesis.random, nemesis.cluster
     leader = cluster.leader()
     if leader is None:
@@ -176,7 +177,7 @@ def depose(nemesis: Nemesis) -> End:
 
 
 def network(nemesis: Nemesis) -> End:
-    """Messages get lost, late, overtaken, repeated."""
+    """Drop, delay, reorder and duplicate peer messages."""
     random, net = nemesis.random, nemesis.cluster.world.network
     slowest = random.choice((0.002, 0.02, 0.2))
     net.faults = Faults(
@@ -194,7 +195,7 @@ def network(nemesis: Nemesis) -> End:
 
 
 def silence(nemesis: Nemesis) -> End:
-    """One member or two are connected, take what they are sent, and are not heard for a while."""
+    """Silence one or two members, which stay connected and keep receiving messages."""
     random, cluster = nemesis.random, nemesis.cluster
     for machine in (nemesis.victim(), nemesis.victim()):
         seconds = random.uniform(0.5, 8.0)
@@ -204,10 +205,10 @@ def silence(nemesis: Nemesis) -> End:
 
 
 def names(nemesis: Nemesis) -> End:
-    """Name servers are slow: members that start are found, and find the others, only later."""
+    """Slow down DNS lookups, delaying the peer connections of starting members."""
     net = nemesis.cluster.world.network
     net.lookup_seconds = nemesis.random.uniform(1.0, 10.0)
-    nemesis.cluster.world.note("", f"a name takes {net.lookup_seconds:.1f} s")
+    nemesis.cluster.world.note("", f"DNS lookups take {net.lookup_seconds:.1f} s")
 
     def end() -> None:
         net.lookup_seconds = 0.0
@@ -216,7 +217,7 @@ def names(nemesis: Nemesis) -> End:
 
 
 def clients(nemesis: Nemesis) -> End:
-    """Requests of clients, and answers to them, get lost."""
+    """Drop some client requests and responses."""
     road = nemesis.road
     road.drop = nemesis.random.choice((0.02, 0.1))
 
@@ -227,19 +228,19 @@ def clients(nemesis: Nemesis) -> End:
 
 
 def members(nemesis: Nemesis) -> End:
-    """The operator adds a member, or removes one."""
+    """Add or remove a cluster member."""
     nemesis.operator.step()
     return _nothing
 
 
 def transfer(nemesis: Nemesis) -> End:
-    """The operator moves the leadership."""
+    """Transfer leadership to a random member."""
     nemesis.operator.transfer()
     return _nothing
 
 
 def clock(nemesis: Nemesis) -> End:
-    """Wall clocks are set by up to some hours, for good."""
+    """Permanently shift one or all wall clocks by up to six hours."""
     random, cluster = nemesis.random, nemesis.cluster
     seconds = random.choice((-1.0, 1.0)) * random.choice((1.0, 60.0, 3600.0)) * random.uniform(0.1, 6.0)
     for machine in cluster.machines if random.random() < 0.5 else [nemesis.victim()]:
@@ -248,14 +249,14 @@ def clock(nemesis: Nemesis) -> End:
 
 
 def suspend(nemesis: Nemesis) -> End:
-    """A machine sleeps for a while, and its clock with it."""
+    """Suspend a machine, including its monotonic clock."""
     machine = nemesis.victim()
     machine.suspend()
     return machine.resume
 
 
 def full(nemesis: Nemesis) -> End:
-    """A member's store reaches its quota; later there is room, and the operator disarms the alarm."""
+    """Temporarily lower a member's quota to trigger NOSPACE; the operator disarms the alarm later."""
     machine = nemesis.victim()
     if machine.life is None or machine.life.assembly is None:
         return _nothing
@@ -271,14 +272,14 @@ def full(nemesis: Nemesis) -> End:
 
 
 def slow_disk(nemesis: Nemesis) -> End:
-    """A disk is slow."""
+    """Increase one machine's disk latency."""
     machine = nemesis.victim()
     machine.slow_disk(nemesis.random.choice((10.0, 50.0, 200.0)))
     return machine.mend_disk
 
 
 def bad_disk(nemesis: Nemesis) -> End:
-    """A disk is full, refuses everything, or fails to sync: what it took reads back, but is not there."""
+    """Make a disk run out of space, fail all writes, or fail fsyncs while the data stays readable."""
     machine = nemesis.victim()
     if nemesis.random.random() < 0.5:
         machine.fill_disk(nemesis.random.randrange(20_000))
@@ -288,7 +289,7 @@ def bad_disk(nemesis: Nemesis) -> End:
 
 
 def _nothing() -> None:
-    """Do nothing: the end of a fault that ends by itself."""
+    """Do nothing, for faults that need no cleanup."""
 
 
 KINDS: Mapping[str, tuple[Callable[[Nemesis], End], float, float]] = {
@@ -312,12 +313,12 @@ KINDS: Mapping[str, tuple[Callable[[Nemesis], End], float, float]] = {
     "slow-disk": (slow_disk, 0.5, 5.0),
     "bad-disk": (bad_disk, 0.5, 3.0),
 }
-"""By name: the function that begins it, and for how many seconds it lasts, at least and at most."""
+"""Maps each fault name to its function and its minimum and maximum duration in seconds."""
 
 
 def kinds(text: str) -> tuple[str, ...]:
     """
-    The kinds that a list with commas names; ``all`` and ``none`` are lists, too.
+    Parse a comma-separated list of fault names, or ``all`` or ``none``.
 
     Raises:
         ValueError: No such kind.
@@ -327,5 +328,5 @@ def kinds(text: str) -> tuple[str, ...]:
     names = tuple(text.split(","))
     for name in names:
         if name not in KINDS:
-            raise ValueError(f"no kind of fault is called {name!r}; there are: {', '.join(KINDS)}")
+            raise ValueError(f"unknown fault kind {name!r}; choose from: {', '.join(KINDS)}")
     return names

@@ -1,9 +1,8 @@
 """
-An operator that adds members to the cluster, makes learners voters, removes members and moves the leadership.
+A simulated operator that adds, promotes and removes members and transfers leadership.
 
-The outcome of a change is not always known, so each step begins with the list of members: a member that has
-no machine, since the answer to its addition was lost, is removed; a machine whose member was removed is
-retired.
+A change's outcome may be unknown, so each step first reconciles machines with the member list. A member
+without a machine (its MemberAdd response was lost) is removed, and a removed member's machine is retired.
 """
 
 from __future__ import annotations
@@ -33,23 +32,23 @@ if TYPE_CHECKING:
     pass
 
 ADDED_MAX = 2
-"""A cluster gets at most so many members more than it began with."""
+"""Maximum number of members above the initial cluster size."""
 TRIES_MAX = 20
-"""How often one thing is tried."""
+"""Maximum attempts per operation."""
 AGAIN_SECONDS = 1.0
 """How long to wait between two tries."""
 
 
 class Operator:
     """
-    An operator, which does one thing after the other.
+    A client that makes one membership change at a time.
 
     Args:
         caller: Makes the calls.
         cluster: The cluster that it changes.
 
     Attributes:
-        busy: Whether something is being done.
+        busy: Whether a change is in progress.
     """
 
     def __init__(self, caller: Caller, cluster: Cluster) -> None:
@@ -60,17 +59,17 @@ class Operator:
         self.busy = False
 
     def step(self) -> None:
-        """Change something, unless the last change is still under way."""
+        """Add or remove a member, unless a change is already in progress."""
         if not self.busy:
             self._do(self._step())
 
     def settle(self) -> None:
-        """Bring machines and members in line."""
+        """Reconcile the machines with the member list, unless a change is in progress."""
         if not self.busy:
             self._do(self._reconcile())
 
     def transfer(self) -> None:
-        """Ask the leader to hand over to another member."""
+        """Ask the leader to transfer leadership to a random member."""
         leader = self._cluster.leader()
         if leader is not None:
             target = self._random.choice(self._cluster.machines).member_id
@@ -91,7 +90,7 @@ class Operator:
         return await self._caller.ask(self._random.choice(serving or self._cluster.machines), request, 8.0)
 
     async def _members(self) -> Sequence[Member]:
-        """The members; empty if no member answers."""
+        """Return the member list, or an empty sequence if every attempt fails."""
         for _ in range(TRIES_MAX):
             answer = await self._ask(MemberListRequest(linearizable=True))
             if isinstance(answer, MemberListResponse):
@@ -100,7 +99,7 @@ class Operator:
         return ()
 
     async def _reconcile(self) -> Sequence[Member]:
-        """Get the list of members, and retire, remove and promote accordingly."""
+        """Retire unused machines, remove members without one, promote learners and disarm alarms."""
         members = await self._members()
         if not members:
             return ()
@@ -118,7 +117,7 @@ class Operator:
         return members
 
     async def _disarm(self) -> None:
-        """End all alarms; a member that still has a reason raises its own again."""
+        """Disarm all alarms; a member raises its alarm again if the cause persists."""
         answer = await self._ask(AlarmRequest())
         if isinstance(answer, AlarmResponse):
             for alarm in answer.alarms:

@@ -1,4 +1,4 @@
-"""Requests by chance: valid ones, over few keys, so that they meet."""
+"""Random valid requests over a small key space, so that they often conflict."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ DEPTH_MAX = 2
 
 class Requests:
     """
-    A source of requests.
+    A generator of random KV requests for one client.
 
     Args:
-        random: Chance.
-        client: Values begin with it, and no value is put twice.
+        random: The source of randomness.
+        client: The client name, used as a prefix to make every value unique.
 
     Attributes:
-        leases: Some to attach keys to; one that is gone may be among them.
-        revision: A revision that is known to have been reached.
+        leases: Lease IDs to attach keys to; some may have expired.
+        revision: The highest revision that the client has seen.
     """
 
     def __init__(self, random: Random, client: str) -> None:
@@ -46,15 +46,14 @@ class Requests:
         return self._random.random() < probability
 
     def _any(self, numbers: Sequence[int]) -> Any:
-        """One of an enumeration's."""
         return self._random.choice(numbers)
 
     def key(self) -> bytes:
-        """One of the keys."""
+        """Return a random key."""
         return self._random.choice(KEYS)
 
     def put(self, key: bytes = b"") -> PutRequest:
-        """A Put."""
+        """Return a put request with random options."""
         self._values += 1
         request = PutRequest(key=key or self.key(), prev_kv=self._chance(0.3))
         if self.leases and self._chance(0.3):
@@ -70,12 +69,12 @@ class Requests:
         return request
 
     def delete(self) -> DeleteRangeRequest:
-        """A DeleteRange, of one key or of many."""
+        """Return a request to delete a random key or key range."""
         key, end = self._random.choice(RANGES) if self._chance(0.2) else (self.key(), b"")
         return DeleteRangeRequest(key=key, range_end=end, prev_kv=self._chance(0.3))
 
     def range(self, **fields: Any) -> RangeRequest:
-        """A Range, of one key or of many."""
+        """Return a request to read a random key or key range."""
         random = self._random
         key, end = random.choice(RANGES) if self._chance(0.5) else (self.key(), b"")
         request = RangeRequest(key=key, range_end=end, **fields)
@@ -88,20 +87,20 @@ class Requests:
         return request
 
     def past(self) -> RangeRequest:
-        """A Range at a revision of before."""
+        """Return a range request at an earlier revision."""
         return self.range(revision=self._earlier(), serializable=self._chance(0.5))
 
     def _earlier(self) -> int:
         return max(1, self.revision - self._random.choice((0, 0, 1, 3, 10, 50)))
 
     def compaction(self) -> CompactionRequest:
-        """A Compact, which leaves some of the past."""
+        """Return a compaction request for a recent revision."""
         return CompactionRequest(
             revision=max(1, self.revision - self._random.choice((0, 5, 20, 50))), physical=self._chance(0.2)
         )
 
     def txn(self) -> TxnRequest:
-        """A Txn, perhaps with others in it."""
+        """Return a random, possibly nested, transaction."""
         keys = self._random.sample(KEYS, len(KEYS))
         return TxnRequest(
             compare=[self._compare() for _ in range(self._random.randrange(3))],
@@ -110,7 +109,7 @@ class Requests:
         )
 
     def swap(self, key: bytes, mod_revision: int) -> TxnRequest:
-        """Put a key unless it was changed since a revision: what most transactions are."""
+        """Return a compare-and-swap transaction on the key's ``mod_revision``."""
         compare = Compare(key=key, target=Compare.MOD, result=Compare.EQUAL, mod_revision=mod_revision)
         return TxnRequest(
             compare=[compare],
@@ -138,7 +137,7 @@ class Requests:
         return compare
 
     def _branch(self, keys: list[bytes], depth: int = 0) -> list[RequestOp]:
-        """Some operations, no two of which write one key."""
+        """Return random transaction operations that write each key at most once."""
         random = self._random
         operations = []
         for _ in range(random.randrange(OPERATIONS_MAX + 1)):

@@ -1,4 +1,4 @@
-"""Runs one seed: a cluster, its clients, and faults; then checks whether all promises were kept."""
+"""Simulate a cluster, clients and faults for one seed, then check the consistency guarantees."""
 
 from __future__ import annotations
 
@@ -29,24 +29,24 @@ from twistedetcd.testing.simulation.watchers import Watcher
 from twistedetcd.testing.simulation.world import World
 
 SECONDS = 60.0
-"""How long a run is."""
+"""Default duration of fault injection, in simulated seconds."""
 CLIENTS, KEEPERS, WATCHERS = 5, 2, 3
 CALLS_PER_SECOND = 20.0
-"""Of all clients together, as long as nothing holds them up."""
+"""Combined operation rate of all clients, excluding time spent waiting for responses."""
 STARTED_SECONDS = 30.0
-"""By then a new cluster must serve."""
+"""Timeout for a new cluster to start serving."""
 AUTHENTICATED = 0.3
-"""The share of clusters whose requests need a user."""
+"""Fraction of runs with authentication enabled."""
 FORGETFUL = 0.1
-"""The share of founders with an engine that forgets all with its process."""
+"""Fraction of initial members that use the in-memory backend."""
 HEALED_SECONDS = 60.0
-"""So long after the last fault a cluster must have recovered from all of them."""
+"""Timeout for the cluster to recover after the last fault."""
 QUIET_SECONDS = 28.0
-"""After the last request: leases end, watches are told all."""
+"""Idle time after the workload, in which leases expire and watches catch up."""
 GRACE_SECONDS = 6.0
-"""How much longer than its TTL a lease may last while all is well."""
+"""How long a lease may outlive its TTL in a healthy cluster."""
 DRIFT = 0.006
-"""How much faster or slower than true time a machine's clock is, and a little more."""
+"""Upper bound on the relative drift of a machine's clock."""
 
 FLAGS: Mapping[str, Sequence[str]] = {
     "snapshot-count": ("20", "60", "200"),
@@ -60,20 +60,20 @@ FLAGS: Mapping[str, Sequence[str]] = {
     "pre-vote": ("true", "true", "false"),
     "feature-gates": ("LeaseCheckpoint=true", "LeaseCheckpoint=false"),
 }
-"""What the members of a cluster are set to, one of each by the seed."""
+"""Candidate values of server flags; each seed picks one value per flag."""
 
 
 @dataclass(frozen=True)
 class Outcome:
     """
-    What became of a seed.
+    The result of one simulation run.
 
     Attributes:
         seed: The seed.
         problems: Failures that no client can see.
-        violations: The promises that were broken.
-        counts: How often what happened.
-        transcript: What happened, if it was kept.
+        violations: The consistency guarantees that were violated.
+        counts: Statistics, such as the numbers of calls and restarts.
+        transcript: The event log, if enabled.
     """
 
     seed: int
@@ -84,19 +84,19 @@ class Outcome:
 
     @property
     def good(self) -> bool:
-        """Whether all went well."""
+        """Whether the run had no internal failures and no violations."""
         return not (self.problems or self.violations)
 
 
 class Simulation:
     """
-    A cluster under load and in trouble.
+    A simulated cluster with a client workload and fault injection.
 
     Args:
-        seed: Decides everything.
+        seed: Determines the entire run.
         members: How many members.
         kinds: The kinds of faults, see `twistedetcd.testing.simulation.nemesis.KINDS`.
-        transcript: Whether to write down what happens.
+        transcript: Whether to record an event log.
     """
 
     def __init__(
@@ -133,16 +133,16 @@ class Simulation:
     def _caller(self, name: str, road: Road | None = None) -> Caller:
         random = self.world.random(f"road of {name}")
         caller = Caller(self.world, name, random, road or self.road, self.record)
-        # Some of them do what only root may.
+        # These clients send requests that require root.
         caller.user = ROOT if name in ("op", "end", "c1", "c2") else EVERYBODY
         return caller
 
     def run(self, seconds: float = SECONDS) -> Outcome:
         """
-        Run to the end.
+        Run the workload, let the cluster recover, and verify the history.
 
         Args:
-            seconds: How long things go wrong.
+            seconds: Duration of fault injection, in simulated seconds.
         """
         observer = _Log(self.world)
         globalLogPublisher.addObserver(observer)
@@ -182,23 +182,23 @@ class Simulation:
         world.clock.advance(QUIET_SECONDS)
         for done in running[: len(running) - WATCHERS]:
             if not done.called:
-                world.problem("", "a client was never told anything")
+                world.problem("", "a client call never completed")
             elif done.result is not None:
                 done.addErrback(lambda failure: world.problem("", failure.getTraceback()))
         if self.administrator is not None:
             self.administrator.check()
-        return self._outcome(self._look_back(healed_at))
+        return self._outcome(self._verify(healed_at))
 
     def _recover(self) -> bool:
-        """Wait until all members serve, and machines and members are in line; false if it takes too long."""
+        """Reconcile the membership and wait until all members are serving; return false on timeout."""
         cluster, operator = self.cluster, self.operator
         if not cluster.wait_until(lambda: not operator.busy, HEALED_SECONDS):
             return False
         operator.settle()
         return cluster.wait_until(lambda: not operator.busy and cluster.recovered(), HEALED_SECONDS)
 
-    def _look_back(self, healed_at: float) -> list[Violation]:
-        """Read what there is in the end, and compare it with all that was seen."""
+    def _verify(self, healed_at: float) -> list[Violation]:
+        """Read the members' final state and check the client history against it."""
         world = self.world
         results: list[object] = []
         Deferred.fromCoroutine(self._read_all()).addBoth(results.append)
@@ -257,7 +257,7 @@ class Simulation:
 
 @implementer(ILogObserver)
 class _Log:
-    """Observes what members log: a failure there is unexpected."""
+    """A log observer that reports every logged ``Failure`` as a simulation problem."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -276,5 +276,5 @@ def run(
     *,
     transcript: bool = False,
 ) -> Outcome:
-    """As `Simulation` and its `Simulation.run`."""
+    """Run a `Simulation` for one seed and return its outcome."""
     return Simulation(seed, members, kinds, transcript).run(seconds)

@@ -1,4 +1,4 @@
-"""The threads of a simulated machine: what they do takes as long as its disk says."""
+"""Simulated thread pools whose task durations come from the simulated disk's latency."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ from twistedetcd.testing.clock import MachineClock
 from twistedetcd.testing.simulated_files import SimulatedFiles
 
 WAKE_SECONDS = 0.0002
-"""A thread begins within this time."""
+"""Maximum delay before an idle thread starts a task."""
 
 
 class SimulatedThreads:
     """
-    A pool of threads: an `twistedetcd.interfaces.RunInThread`.
+    A simulated thread pool that implements `twistedetcd.interfaces.RunInThread`.
 
-    A work is done at one moment, and its result is returned after the time that the disk took for it: what a
-    crash in between leaves is then on the disk, but the member never learned of it.
+    A task runs instantaneously, and its result is delivered after its disk latency. A crash in between can
+    leave writes on disk whose completion the member never observed.
 
     Args:
-        clock: The machine's.
+        clock: The machine's clock.
         files: The machine's disk.
-        random: When a thread wakes up.
+        random: The source of scheduling jitter.
         count: How many threads.
     """
 
@@ -61,4 +61,4 @@ class SimulatedThreads:
     def _done(self, result: Any, done: Deferred[Any]) -> None:
         self._idle += 1
         self._begin()
-        done.callback(result)  # a failure makes it fail
+        done.callback(result)  # a Failure runs the errbacks

@@ -1,4 +1,4 @@
-"""What happened in a simulation, line by line."""
+"""The human-readable event log of a simulation."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from collections import deque
 from twistedetcd.testing.clock import SimulatedClock
 
 LINES_MAX = 200_000
-"""So many of the last lines are kept."""
+"""Maximum number of transcript lines; older lines are dropped."""
 
 
 class Transcript:
     """
-    The lines of one run, the newest of them.
+    A bounded log of a run's most recent events.
 
-    A run without one is the same run, only faster.
+    Recording it slows the run but does not change its behavior.
 
     Args:
-        clock: True time, which each line begins with.
+        clock: The global simulated clock, used for timestamps.
     """
 
     def __init__(self, clock: SimulatedClock) -> None:
@@ -25,9 +25,9 @@ class Transcript:
         self.lines: deque[str] = deque(maxlen=LINES_MAX)
 
     def note(self, who: str, text: str) -> None:
-        """Add a line."""
+        """Append a timestamped line attributed to ``who``."""
         self.lines.append(f"{self._clock.seconds():11.6f} {who:>4} {text}")
 
     def tail(self, count: int) -> str:
-        """The last lines."""
+        """Return the last ``count`` lines of the transcript."""
         return "\n".join(list(self.lines)[-count:])

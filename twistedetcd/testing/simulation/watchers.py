@@ -1,4 +1,4 @@
-"""Clients that watch: from now, the past or the future; when their stream breaks they go on elsewhere."""
+"""Simulated clients that watch from current, past or future revisions and resume broken streams."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ if TYPE_CHECKING:
 
 PATH = "/etcdserverpb.Watch/Watch"
 CREATED_SECONDS = 3.0
-"""A watch that was not created by then is made elsewhere."""
+"""Timeout for creating a watch, after which the client retries on a random member."""
 SILENCE_SECONDS = 15.0
-"""So is one that gets nothing for so long; it asks for progress now and then."""
+"""Inactivity timeout of a watch stream."""
 PROGRESS_SECONDS = 2.0
-"""How often it does."""
+"""Interval between watch progress requests."""
 AGAIN_SECONDS = 0.3
-"""A watcher whose stream broke waits about as long."""
+"""Mean delay before reconnecting a broken watch stream."""
 
 
 class Watcher:
@@ -34,8 +34,8 @@ class Watcher:
     A client that watches, on one stream at a time.
 
     Args:
-        caller: Makes its calls.
-        machines: The machines whose members it may ask.
+        caller: Sends and records the requests.
+        machines: The machines to send requests to.
     """
 
     def __init__(self, caller: Caller, machines: Sequence[Machine]) -> None:
@@ -44,15 +44,15 @@ class Watcher:
         self._machines = machines
         self._stopped = False
         self.revision = 1
-        """The last revision that it heard of."""
+        """The highest revision seen in a watch response."""
         self.stream: Stream | None = None
 
     def run(self) -> Deferred[None]:
-        """Go on until `stop`; fires when the last stream is left to itself."""
+        """Start watching; the Deferred fires when the last stream closes after `stop`."""
         return Deferred.fromCoroutine(self._run())
 
     def stop(self) -> None:
-        """Begin no other stream; the last one goes on."""
+        """Stop opening new watch streams, leaving the current one open."""
         self._stopped = True
 
     async def _run(self) -> None:
@@ -91,16 +91,16 @@ class Watcher:
 
 class Stream:
     """
-    One stream with one watch.
+    A gRPC stream that carries one watch and records its responses.
 
     Args:
         watcher: The watcher.
         machine: The machine whose member serves it.
         request: The request of the watch.
-        continues: The watch that it continues.
+        continues: The earlier watch that this one resumes, if any.
 
     Attributes:
-        over: Fires with the watch when the stream is.
+        over: Fires with the recorded watch when the stream ends.
     """
 
     def __init__(

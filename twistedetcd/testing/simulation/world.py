@@ -1,4 +1,4 @@
-"""What all parts of a simulation share: true time, the network, the seed, and what went wrong."""
+"""State shared by a whole simulation: the clock, network, seed and detected failures."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ if TYPE_CHECKING:
     from twistedetcd.testing.simulation.life import Life
 
 PROBLEMS_MAX = 20
-"""The most problems that are kept."""
+"""Maximum number of problems recorded per run."""
 
 
 class World:
     """
-    One simulated world.
+    The shared environment of one simulation run.
 
     Args:
-        seed: Decides everything.
-        transcript: Whether to write down what happens; it is slower, and changes nothing else.
+        seed: Determines the entire run.
+        transcript: Whether to record an event log, which is slower but does not change the run.
 
     Attributes:
-        clock: True time.
-        network: Between the members.
-        transcript: What happened, if it is kept.
-        problems: Failures that no client can see, as sentences.
-        on_assembled: Called with each life that has read its disk, before its member starts.
+        clock: The global simulated clock.
+        network: The peer network.
+        transcript: The event log, if enabled.
+        problems: Descriptions of failures that clients cannot observe.
+        on_assembled: Callbacks for each member process that has loaded its data and is about to start.
     """
 
     def __init__(self, seed: int, transcript: bool = False) -> None:
@@ -42,7 +42,7 @@ class World:
         self.on_assembled: list[Callable[[Life], None]] = []
 
     def random(self, purpose: str) -> Random:
-        """Chance of its own for each purpose, so that more of one does not change all others."""
+        """Return an independent random number generator derived from the seed and ``purpose``."""
         return Random(f"{self.seed} {purpose}")
 
     def assembled(self, life: Life) -> None:
