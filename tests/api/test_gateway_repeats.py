@@ -14,7 +14,7 @@ from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
 from tests.api.test_gateway import GatewayCase
-from twistedetcd.protocols.repeats import HEADS_MAX, WHOLE_BYTES_MAX, Repeated, Repeats
+from twistedetcd.protocols.repeats import HEADS_MAX, WHOLE_BYTES_MAX, Repeat, Repeated, Repeats
 
 SEEDS = 25
 
@@ -158,6 +158,14 @@ class RepeatsTests(GatewayCase):
         self.answers([REQUESTS[3]])
         with mock.patch("twisted.web.http.HTTPChannel.lineReceived", side_effect=AssertionError):
             self.assertIn(b"200 OK", self.answers([REQUESTS[3], REQUESTS[4], REQUESTS[3]]))
+
+    def test_buffers_are_released(self):
+        """A finished request keeps neither its response nor the input that followed it."""
+        repeated = Repeated(Repeat(0, b"", mock.Mock()), mock.Mock())
+        repeated.data_received(b"next request")
+        repeated.write(b"response")
+        repeated.finish()
+        self.assertEqual((b"", b""), (repeated._body, repeated.rest))
 
     def test_lost(self) -> None:
         """A client that hangs up meanwhile gets no answer, and the member goes on."""

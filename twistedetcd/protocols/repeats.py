@@ -116,7 +116,9 @@ class Repeated:
             datetimeToString(),
             self._fields,
         )
-        self._connection.answered(head + self._body, self.rest)
+        # Release both now: the caller may keep this object alive until the next garbage collection.
+        body, rest, self._body, self.rest = self._body, self.rest, b"", b""
+        self._connection.answered(head + body, rest)
 
     def lost(self, reason: Failure) -> None:
         """Tell that the connection is lost."""

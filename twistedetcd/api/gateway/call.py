@@ -74,6 +74,7 @@ class JSONCall:
 
     receiver: Receiver | None = None
     on_cancelled: Callable[[], None] | None = None
+    again: Callable[[], None] | None = None
     queue: Waiting | None = None
 
     def __init__(
@@ -207,6 +208,7 @@ class JSONCall:
 
     def _over(self) -> None:
         self.done = True
+        self.again = None  # it refers to this call; the cycle would delay freeing both
         if self._streams and self._begun:
             self._web.unregisterProducer()
         self._web.finish()
