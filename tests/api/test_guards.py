@@ -148,6 +148,16 @@ class GuardTests(APICase):
                 self.auth.enable()
                 self.assert_refused(path, call, "user name is empty")
 
+    def test_enabled_while_postponed(self):
+        """A read postponed for a slow client is not repeated unchecked once authentication is enabled."""
+        self.auth.disable()
+        call = self.start(KV + "Range", range_end=b"l")
+        self.running.end_turn()
+        call.replied = None  # the connection discards a response for which it has no space
+        self.auth.enable()
+        call.again()
+        self.assert_refused(KV + "Range", call, "revision of auth store is old")
+
     def test_revoked_during_range_stream(self):
         """Revoking the permission ends a RangeStream; an unrelated change does not."""
         self.auth.grant_permission("ann", Permission(key=b"k", range_end=b"l"))

@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.apply.request import canonical
 from twistedetcd.errors import (
+    AuthOldRevisionError,
     BackendError,
     Code,
     EtcdError,
@@ -29,10 +30,6 @@ _log = Logger()
 
 Handler = Callable[[Call, bytes, Any], None]
 """Takes the call, the request's canonical encoding and the request; raises `EtcdError` to refuse it."""
-
-
-Admit = Callable[[Call, Callable[[], None]], None]
-"""Lets a call through, or ends it; see `twistedetcd.api.access`."""
 
 
 class Terms(NamedTuple):
@@ -78,7 +75,7 @@ def refuse(call: Any, error: EtcdError) -> None:
     call.fail(error.code, error.message)
 
 
-def method(member: EtcdServer, request_class: Any, handle: Handler, admit: Admit | None = None) -> Method:
+def method(member: EtcdServer, request_class: Any, handle: Handler) -> Method:
     """
     Make a unary method.
 
@@ -86,7 +83,6 @@ def method(member: EtcdServer, request_class: Any, handle: Handler, admit: Admit
         member: The member.
         request_class: The class of its requests.
         handle: Carries them out.
-        admit: Lets only certain callers through; without it ``handle`` sees to that.
     """
     parse = request_class.FromString
 
@@ -96,10 +92,7 @@ def method(member: EtcdServer, request_class: Any, handle: Handler, admit: Admit
             raw = canonical(message)
             if call.request.terms is not None:
                 check_terms(member, call.request.terms)
-            if admit is None:
-                handle(call, raw, message)
-            else:
-                admit(call, lambda: handle(call, raw, message))
+            handle(call, raw, message)
         except EtcdError as error:
             refuse(call, error)
         except BackendError:
@@ -192,7 +185,7 @@ def serve(
     """
     if call.done:
         return  # it was given up while it waited
-    call.again = partial(serve, member, call, read, requests)
+    call.again = partial(serve if member.auth.enabled else _serve_unchecked, member, call, read, requests)
     try:
         response = begin(read())
     except EtcdError as error:
@@ -204,6 +197,16 @@ def serve(
             reading = member.read_slowly(response, requests)
             call.on_cancelled = partial(_give_up, reading, call.on_cancelled)
             answer(call, reading, call.reply_in_parts)
+
+
+def _serve_unchecked(
+    member: EtcdServer, call: Call, read: Callable[[], Work[list[bytes]]], requests: Iterable[Message]
+) -> None:
+    """Repeat a read whose caller was never checked, unless authentication has been enabled since."""
+    if member.auth.enabled:
+        refuse(call, AuthOldRevisionError())
+    else:
+        serve(member, call, read, requests)
 
 
 def _give_up(reading: Deferred[Any], told: Callable[[], None] | None) -> None:

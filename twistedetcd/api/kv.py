@@ -60,7 +60,7 @@ class KV:
             "Put": Method(unary=self.put),
             "DeleteRange": method(member, DeleteRangeRequest, self.delete_range),
             "Txn": method(member, TxnRequest, self.txn),
-            "Compact": method(member, CompactionRequest, self.compact, self._access.for_root),
+            "Compact": method(member, CompactionRequest, self.compact),
         }
 
     # These repeat the code of `method` to save its cost, which every request would pay.
