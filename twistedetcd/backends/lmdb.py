@@ -1,5 +1,5 @@
 """
-LMDB, the default engine ("Decisions worth knowing" in docs/architecture.rst says more).
+LMDB, the default backend; see ``docs/storage-format.md``.
 
 The whole address space is reserved at open, since resizing the map under a reader kills it.  One writer
 thread; few readers, renewed, never held across batches.
