@@ -52,10 +52,18 @@ class SecureFactory(TLSMemoryBIOFactory):
         # The other factory may refuse a connection, and its wrapper does not check that.
         return None if protocol.wrappedProtocol is None else protocol
 
-    def refused(self, address: Any, reason: str) -> None:
-        """Report a failed handshake, unless the same host's was reported lately."""
-        if self._complaints.is_new(getattr(address, "host", ""), reason):
-            self._refused(place_of(address), reason)
+    def refused(self, address: Any = None, reason: str = "", *, host: str | None = None) -> None:
+        """
+        Report a failed handshake, unless the same failure was recently reported for the same host.
+
+        Args:
+            address: The client's ``IAddress``, or its host as a string.
+            reason: Why the handshake failed.
+            host: The client's host, instead of ``address``.
+        """
+        host = address if isinstance(address, str) else host
+        if self._complaints.is_new(getattr(address, "host", host or ""), reason):
+            self._refused(place_of(address) if host is None else host, reason)
 
 
 class PromptTLS(BufferingTLSTransport):

@@ -1,0 +1,82 @@
+"""
+Records the names and signatures that a release offers.
+
+To pin a release, run this file in its checkout and save the output beside it as ``surface-COMMIT.txt``.
+"""
+
+import ast
+import inspect
+import re
+import sys
+from pathlib import Path
+from pkgutil import resolve_name
+
+from zope.interface.interface import InterfaceClass, Method
+
+SOURCES = (
+    "README.md",
+    "docs/**/*.*",
+    "examples/**/*.py",
+    "twistedetcd/interfaces.py",
+    "twistedetcd/errors.py",
+)
+
+
+def parameters(thing):
+    """Return a callable's parameters: ``name=`` if optional, ``:name`` if keyword-only, ``*`` and ``**``."""
+    if isinstance(thing, Method):
+        return [name + "=" * (name not in thing.required) for name in thing.positional]
+    if not inspect.isfunction(getattr(thing, "__func__", thing)):
+        return []
+    marks = {inspect.Parameter.VAR_POSITIONAL: "*", inspect.Parameter.VAR_KEYWORD: "**"}
+    return [
+        marks.get(one.kind)
+        or ":" * (one.kind is one.KEYWORD_ONLY) + name + "=" * (one.default is not one.empty)
+        for name, one in inspect.signature(thing).parameters.items()
+        if name not in ("self", "cls", "_cls")
+    ]
+
+
+def resolve(name):
+    """Return what a dotted name refers to, also within a zope interface."""
+    parent, _, last = name.rpartition(".")
+    owner = resolve_name(parent)
+    return owner[last] if isinstance(owner, InterfaceClass) else resolve_name(name)
+
+
+def mentioned():
+    """Yield the dotted names that the documentation, the interfaces and the conformance suites show."""
+    yield from ("twistedetcd.interfaces", "twistedetcd.errors")
+    kits = [
+        path
+        for path in Path("twistedetcd/testing").glob("*.py")
+        if re.search(r"class \w+Kit", path.read_text())
+    ]
+    yield from (f"twistedetcd.testing.{path.stem}" for path in kits)
+    for path in (path for pattern in SOURCES for path in Path().glob(pattern)):
+        text = path.read_text(errors="ignore") if path.is_file() else ""
+        yield from re.findall(r"(?<!from )twistedetcd(?:\.\w+)+", text)
+        for statement in re.findall(r"from twistedetcd[\w.]* import (?:\([^)]*\)|\w+(?:, \w+)*)", text):
+            [node] = ast.parse(statement).body
+            yield from (f"{node.module}.{alias.name}" for alias in node.names)
+
+
+def describe(name):
+    """Yield a line for a name, and for each public name within it."""
+    thing = resolve(name)
+    yield " ".join([name, *parameters(thing)])
+    members = []
+    if isinstance(thing, InterfaceClass):
+        members = thing.names(all=True)
+    elif inspect.ismodule(thing):
+        members = [one for one, value in vars(thing).items() if getattr(value, "__module__", "") == name]
+    elif inspect.isclass(thing) and "_pb2" not in name and not name.split(".")[-2][0].isupper():
+        members = vars(thing)
+    for member in members:
+        if member == "__init__" or not member.startswith(("_", "test_")):
+            yield from describe(f"{name}.{member}")
+
+
+if __name__ == "__main__":
+    sys.path.insert(0, "")
+    print("\n".join(sorted({line for name in set(mentioned()) for line in describe(name)})))

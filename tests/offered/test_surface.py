@@ -1,0 +1,61 @@
+"""Every name and signature that a release offered still works."""
+
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.offered.surface import parameters, resolve
+
+LINES = [
+    line.split()
+    for path in Path(__file__).parent.glob("surface-*.txt")
+    for line in path.read_text().splitlines()
+]
+PLUGIN_INTERFACES = """
+    IApplier IApplierFactory IBackend IBackendFactory IBoundedBatches IBoundedWAL ICallLink IChannel IFile IFiles
+    IPeerTransport IPeerTransportFactory IReadTransaction ISnapshotter IWAL IWALFactory
+"""
+ACCEPTS_BOTH = "twistedetcd.protocols.handshakes.SecureFactory.refused"
+"""The two releases name its first parameter differently; a test of its own covers both."""
+
+
+def accepts(new, old):
+    """Return whether every call that was valid for the parameters ``old`` is valid for ``new``."""
+    positional = [one for one in old if one[0] not in ":*"]
+    optional = [one.lstrip(":") for one in new if one.endswith("=")]
+    old_names, new_names = ({one.strip(":=") for one in side} for side in (old, new))
+    return (
+        [one.rstrip("=") for one in new[: len(positional)]] == [one.rstrip("=") for one in positional]
+        and old_names <= new_names
+        and all(one.lstrip(":") in optional for one in old if one.endswith("="))
+        and all(f"{one}=" in optional for one in new_names - old_names - {"*", "**"})
+    )
+
+
+class SurfaceTests(SynchronousTestCase):
+    def test_names_and_signatures(self):
+        """Each name resolves, and accepts the calls that it accepted."""
+        self.assertGreater(len(LINES), 1000)
+        broken = []
+        for name, *old in LINES:
+            try:
+                new = parameters(resolve(name))
+            except (ImportError, AttributeError, KeyError):
+                broken.append(f"{name} is missing")
+                continue
+            if not accepts(new, old) and name != ACCEPTS_BOTH:
+                broken.append(f"{name}: {old} became {new}")
+        self.assertFalse(broken, "\n".join(broken))
+
+    def test_no_new_methods(self):
+        """An interface that plugins implement demands nothing that no release demanded."""
+        released = {name for name, *_ in LINES}
+        for interface in PLUGIN_INTERFACES.split():
+            name = f"twistedetcd.interfaces.{interface}"
+            self.assertEqual(set(), {f"{name}.{one}" for one in resolve(name).names(all=True)} - released)
+
+    def test_comparison(self):
+        """Renaming, reordering or requiring a parameter is a break; adding an optional one is not."""
+        self.assertTrue(accepts(["a=", "b=", ":c="], ["a", "b="]))
+        for new in (["x", "b="], ["b=", "a="], ["a", "b"], ["a", ":b="], ["a", "b=", ":c"], ["a"]):
+            self.assertFalse(accepts(new, ["a", "b="]), new)
