@@ -51,13 +51,14 @@ from twistedetcd.protocols.yielding import GivingWay
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.sockets.security import make_certificates
 from twistedetcd.startup.advertising import default_host, with_address
-from twistedetcd.startup.assembly import Assembly, Host, request_timeout_seconds
+from twistedetcd.startup.assembly import Assembly, request_timeout_seconds
 from twistedetcd.startup.clientports import ClientPorts, connections_max
 from twistedetcd.startup.discovery import discover, system_resolver
 from twistedetcd.startup.disk import in_use, log_options
 from twistedetcd.startup.engines import Replacement, open_backend, remove_others
 from twistedetcd.startup.founding import Entrance
 from twistedetcd.startup.freeports import with_free_ports
+from twistedetcd.startup.host import Host
 from twistedetcd.startup.joining import enter, must_ask
 from twistedetcd.startup.registry import register, registry_dialer
 from twistedetcd.steady import steady

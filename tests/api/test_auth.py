@@ -266,7 +266,7 @@ class RightsTests(LoginCase):
 
     def test_cut_off(self) -> None:
         """A member without a leader may know old rights: it says so, and refuses nobody for good."""
-        self.patch(self.member, "_has_leader", lambda: False)
+        self.patch(self.member.streams, "has_leader", lambda: False)
         for key, user in ((b"b", self.user), (b"a", (b"token", b"no"))):
             self.assertEqual(
                 (Code.UNAVAILABLE, "etcdserver: no leader"), self.refused(PUT, pb.PutRequest(key=key), user)

@@ -74,7 +74,7 @@ class WatchTests(APICase):
     def test_until_the_member_fails(self) -> None:
         """So it is when the member stops by itself."""
         _, call = self.watch()
-        self.member.removed()
+        self.member.clustering.peers.removed()
         self.assertEqual([SERVING, NOT_SERVING], self.statuses(call))
         self.assertEqual(STOPPED, call.status)
 
@@ -92,7 +92,7 @@ class WatchTests(APICase):
     def test_without_a_leader(self) -> None:
         """Who wants a member with a leader is told when there is none for long."""
         _, call = self.watch("", (b"hasleader", b"true"))
-        self.patch(self.member.streams, "_has_leader", lambda: False)
+        self.patch(self.member.streams, "has_leader", lambda: False)
         self.running.pump(5.0)
         self.assertEqual([SERVING, NOT_SERVING], self.statuses(call))
         self.assertEqual((Code.UNAVAILABLE, "etcdserver: no leader"), call.status)

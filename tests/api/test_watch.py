@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from tests.api.calls import APICase, FakeStream
@@ -321,7 +322,11 @@ class CancelTests(WatchCase):
             (0, 0, 1), (watches.count, watches.lagging, self.member.streams.count(module.STREAMS))
         )
         self.assertIsNone(self.running.store.changes)
-        later = [call for call in self.running.clock.calls if call.time > 5.0 and "_purge" not in str(call)]
+        later = [
+            call
+            for call in self.running.clock.calls
+            if call.time > 5.0 and not re.search("_purge|Clocks", str(call))
+        ]
         self.assertEqual([], later)
 
     def test_the_member_stops(self) -> None:
@@ -516,8 +521,7 @@ class LeaderTests(WatchCase):
 
     def lose(self) -> None:
         """From now on there is no leader."""
-        self.patch(self.member, "_has_leader", lambda: False)
-        self.member.streams._has_leader = lambda: False
+        self.patch(self.member.streams, "has_leader", lambda: False)
 
     def test_none_at_the_beginning(self) -> None:
         """The stream is refused."""
@@ -544,8 +548,8 @@ class LeaderTests(WatchCase):
         watcher = Watcher(self, HAS_LEADER)
         streams = self.member.streams
         for _ in range(5):
-            streams._has_leader = lambda: False
+            streams.has_leader = lambda: False
             self.running.pump(1.5)
-            streams._has_leader = lambda: True
+            streams.has_leader = lambda: True
             self.running.pump(1.5)
         self.assertIsNone(watcher.fake.status)

@@ -13,13 +13,12 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from tests.server.harness import Client, Parts, Running, Writer
+from tests.server.harness import Client, Running, Writer
 from twistedetcd.apply import request as kinds
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse
-from twistedetcd.startup.disk import Disk
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.simulation.journal import JournalBackend
 from twistedetcd.wal.opening import LogOptions
@@ -61,37 +60,16 @@ class DiskMember(Running):
         self.files = files
         self.syncs = Writer()
         self._segments = Writer()
-        self._closers: list[Callable[[], object]] = []
-
-        def options(directory: str) -> LogOptions:
-            return LogOptions(
-                run_in_worker=self._segments,
-                run_sync=self.syncs if in_thread else None,
-                segment_bytes=segment_bytes,
-                applied_bytes=segment_bytes // 4,
-                unsafe_no_sync=config.unsafe_no_fsync,
-            )
-
-        self.disk = disk = Disk(
-            config, files, lambda directory: JournalBackend(files, directory), options, self._closers
+        options = LogOptions(
+            run_in_worker=self._segments,
+            run_sync=self.syncs if in_thread else None,
+            segment_bytes=segment_bytes,
+            applied_bytes=segment_bytes // 4,
+            unsafe_no_sync=config.unsafe_no_fsync,
         )
-        raft, storage = disk.raft(lambda n: 0)
-        parts = Parts(
-            wal=disk.wal,
-            snapshotter=disk.snapshots,
-            recorded=disk.snapshot.index,
-            backend=disk.backend,
-            pending=disk.pending,
-            store=disk.store,
-            lessor=disk.lessor,
-            cluster=disk.cluster,
-            mark=disk.mark,
-            founder=disk.founder._replace(id=disk.identity.node_id),
-            cluster_id=disk.identity.cluster_id,
-            raft=raft,
-            storage=storage,
-        )
-        self._assemble(parts, snapshot_count=snapshot_count, kept=kept, life=life)
+        config = dataclasses.replace(config, snapshot_count=snapshot_count, max_wals=kept, max_snapshots=kept)
+        self._assemble(config, files, lambda directory: JournalBackend(files, directory), options, life)
+        self.backend = self.disk.backend
         self._not_ready: list[Failure] = []
 
     def start(self) -> DiskMember:
@@ -142,9 +120,9 @@ class DiskMember(Running):
         stopped.addBoth(results.append)
         self.settle(lambda: bool(results))
         assert results == [None] or (cut is not None and cut.came), results
-        while self._closers:
+        while self.closers:
             try:
-                self._closers.pop()()
+                self.closers.pop()()
             except OSError:
                 assert cut is not None and cut.came
 

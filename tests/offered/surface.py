@@ -20,6 +20,8 @@ SOURCES = (
     "twistedetcd/interfaces.py",
     "twistedetcd/errors.py",
 )
+NEVER_EXISTED = {"twistedetcd.apply.request.Context"}
+"""Named in a docstring of the first release by mistake."""
 
 
 def parameters(thing):
@@ -56,7 +58,7 @@ def mentioned():
     for path in (path for pattern in SOURCES for path in Path().glob(pattern)):
         text = path.read_text(errors="ignore") if path.is_file() else ""
         yield from re.findall(r"(?<!from )twistedetcd(?:\.\w+)+", text)
-        for statement in re.findall(r"from twistedetcd[\w.]* import (?:\([^)]*\)|\w+(?:, \w+)*)", text):
+        for statement in re.findall(r"from twistedetcd\b[\w.]* import (?:\([^)]*\)|\w+(?:, \w+)*)", text):
             [node] = ast.parse(statement).body
             yield from (f"{node.module}.{alias.name}" for alias in node.names)
 
@@ -79,4 +81,4 @@ def describe(name):
 
 if __name__ == "__main__":
     sys.path.insert(0, "")
-    print("\n".join(sorted({line for name in set(mentioned()) for line in describe(name)})))
+    print("\n".join(sorted({line for name in set(mentioned()) - NEVER_EXISTED for line in describe(name)})))

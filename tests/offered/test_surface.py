@@ -2,6 +2,10 @@
 
 from pathlib import Path
 
+from twisted.internet.address import IPv4Address
+from twisted.internet.protocol import Factory
+from twisted.internet.ssl import CertificateOptions
+from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.offered.surface import parameters, resolve
@@ -12,8 +16,8 @@ LINES = [
     for line in path.read_text().splitlines()
 ]
 PLUGIN_INTERFACES = """
-    IApplier IApplierFactory IBackend IBackendFactory IBoundedBatches IBoundedWAL ICallLink IChannel IFile IFiles
-    IPeerTransport IPeerTransportFactory IReadTransaction ISnapshotter IWAL IWALFactory
+    IApplier IApplierFactory IBackend IBackendFactory IBoundedBatches IBoundedWAL ICallLink IChannel
+    IFile IFiles IPeerTransport IPeerTransportFactory IReadTransaction ISnapshotter IWAL IWALFactory
 """
 ACCEPTS_BOTH = "twistedetcd.protocols.handshakes.SecureFactory.refused"
 """The two releases name its first parameter differently; a test of its own covers both."""
@@ -59,3 +63,13 @@ class SurfaceTests(SynchronousTestCase):
         self.assertTrue(accepts(["a=", "b=", ":c="], ["a", "b="]))
         for new in (["x", "b="], ["b=", "a="], ["a", "b"], ["a", ":b="], ["a", "b=", ":c"], ["a"]):
             self.assertFalse(accepts(new, ["a", "b="]), new)
+
+    def test_refused(self):
+        """``SecureFactory.refused`` takes the first release's host and the second one's address."""
+        reported = []
+        arguments = CertificateOptions(), Factory(), lambda *report: reported.append(report), Clock()
+        factory = resolve("twistedetcd.protocols.handshakes.SecureFactory")(*arguments)
+        factory.refused(host="a", reason="why")
+        factory.refused("b", "why")
+        factory.refused(address=IPv4Address("TCP", "10.0.0.1", 5), reason="why")
+        self.assertEqual([("a", "why"), ("b", "why"), ("10.0.0.1:5", "why")], reported)

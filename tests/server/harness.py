@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from random import Random
-from typing import Any, NamedTuple, cast
+from typing import Any
+from unittest.mock import patch
 
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.task import Clock
@@ -12,43 +14,30 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twistedetcd.apply import request as kinds
-from twistedetcd.apply.alarmed import CappedApplier, CorruptApplier
-from twistedetcd.apply.auth import AuthApplier
-from twistedetcd.apply.chain import Chain, Link
-from twistedetcd.apply.permissions import Permissions
 from twistedetcd.apply.request import Encoder
-from twistedetcd.apply.store import StoreApplier
-from twistedetcd.auth.store import AuthStore
 from twistedetcd.backends.memory import MemoryBackend
-from twistedetcd.cluster.alarms import CORRUPT, NOSPACE, Alarms
-from twistedetcd.cluster.members import Cluster, Member
+from twistedetcd.cluster.members import Member
+from twistedetcd.config import parse
 from twistedetcd.errors import Code
-from twistedetcd.interfaces import IWAL, Batch, IApplier, IBackend, ISnapshotter
-from twistedetcd.lease.lessor import Lessor
+from twistedetcd.interfaces import IWAL, Batch, Recovered
 from twistedetcd.mvcc.hash import KeyValueHash
-from twistedetcd.mvcc.pending import Pending
-from twistedetcd.mvcc.store import Store
-from twistedetcd.mvcc.watch import Watches
 from twistedetcd.pb import rpc_pb2
 from twistedetcd.peers.choice import NoPeers
-from twistedetcd.protocols.turn import Turn
 from twistedetcd.raft.node import RawNode
-from twistedetcd.raft.storage import MemoryStorage
-from twistedetcd.raft.types import Entry, HardState, Snapshot
-from twistedetcd.server.bootstrap import AppliedMark, check_log_covers, new_raft, read_mark, restarted_raft
-from twistedetcd.server.clustering import Options
-from twistedetcd.server.committer import Committer
-from twistedetcd.server.exchange import Exchange
-from twistedetcd.server.leases import Leases
-from twistedetcd.server.member import EtcdServer
-from twistedetcd.server.quota import Quota
-from twistedetcd.server.raftnode import RaftNode
-from twistedetcd.server.slices import Slices
-from twistedetcd.server.snapshots import Snapshots
-from twistedetcd.snap.stores import Images
+from twistedetcd.raft.types import Entry, HardState
+from twistedetcd.server.intake import Conditions, Intake
+from twistedetcd.server.proposals import Proposals
+from twistedetcd.server.readindex import ReadIndex
+from twistedetcd.server.times import LateAnswers
+from twistedetcd.startup import disk
+from twistedetcd.startup.assembly import FIRST_IDS, Assembly
+from twistedetcd.startup.founding import Entrance
+from twistedetcd.startup.host import Host
+from twistedetcd.startup.logs import Log
 from twistedetcd.testing.memory_snapshots import MemorySnapshotter
 from twistedetcd.testing.memory_wal import MemoryWAL
 from twistedetcd.testing.simulated_files import SimulatedFiles
+from twistedetcd.wire import Metadata, encode_metadata
 from twistedetcd.work import finish
 
 TIMEOUT_SECONDS = 7.0
@@ -56,6 +45,21 @@ INTERVAL_SECONDS = 0.1
 TICK_SECONDS = 0.1
 ELECTION_SECONDS = 1.0
 TTL_MIN_SECONDS = 2
+MEMBER, CLUSTER_ID = Member(7, ("http://localhost:2380",)), 8
+CONFIG = parse(
+    ["--name=one", "--data-dir=/one", "--compaction-batch-limit=2", "--feature-gates=LeaseCheckpoint=true"],
+    {},
+    open,
+)
+
+
+def idle_intake(raft: RawNode) -> Intake:
+    """Return an intake without limits, for tests of a bare `RaftNode`."""
+    conditions = Conditions(
+        quota=None, auth=None, is_learner=bool, is_overloaded=bool, is_leader_lost=bool, deadline=float
+    )
+    reads = ReadIndex(0, raft.read_index, float, LateAnswers(TIMEOUT_SECONDS))
+    return Intake(Proposals(raft), reads, Encoder(0), conditions, lambda: None)
 
 
 @implementer(IWAL)
@@ -79,6 +83,9 @@ class HeldWAL(MemoryWAL):
         wal.entries, wal.hard_state = list(killed.entries), killed.hard_state
         wal.saves = list(killed.saves)
         return wal
+
+    def read_all(self) -> Recovered:
+        return super().read_all()._replace(metadata=encode_metadata(Metadata(MEMBER.id, CLUSTER_ID)))
 
     def save(self, state: HardState | None, entries: Sequence[Entry]) -> Deferred[None]:
         assert not self.held, "one writer: the last save has not fired"
@@ -169,230 +176,97 @@ class Client:
             self._told.append(self)
 
 
-class Parts(NamedTuple):
-    """What a member is made of; ``recorded`` is the index of the snapshot that it starts from."""
+class HeldLogFactory:
+    """Gives the member a `HeldWAL` instead of files."""
 
-    wal: IWAL
-    snapshotter: ISnapshotter
-    recorded: int
-    backend: IBackend
-    pending: Pending
-    store: Store
-    lessor: Lessor
-    cluster: Cluster
-    mark: AppliedMark
-    founder: Member
-    cluster_id: int
-    raft: RawNode
-    storage: MemoryStorage
+    name = "held"
+
+    def __init__(self, wal: HeldWAL) -> None:
+        self._wal = wal
+
+    def exists(self, files, directory):
+        return bool(self._wal.entries)
+
+    def check_free(self, files, directory):
+        """The log has no lock."""
+
+    def open(self, *arguments):
+        return self._wal
+
+    create = open
 
 
 class Running:
     """
-    A member made of its real parts.
+    A single member, built by the production wiring on a fake clock, log, backend and threads.
 
     Args:
         wal: Its log; what it holds is what a restart would read.
-        backend: Its engine.
-        links: Put before the store in the chain.
+        backend: Its backend.
         limit: Operations that make a batch full.
-        snapshot_count: Entries between two snapshots; ``None`` for none.
-        checkpoint_seconds: As for `Lessor`.
+        snapshot_count: Entries between two snapshots; ``None`` for no snapshots.
+        checkpoint_seconds: Interval of lease checkpoints; ``None`` for none.
     """
 
     def __init__(
         self,
         wal: HeldWAL | None = None,
         backend: MemoryBackend | None = None,
-        links: Sequence[Link] = (),
         limit: int = 10_000,
         request_bytes_max: int = 1024 * 1024,
         snapshot_count: int | None = None,
         checkpoint_seconds: float | None = None,
     ) -> None:
-        wal = HeldWAL() if wal is None else wal
-        backend = RecordingBackend() if backend is None else backend
-        pending = Pending(backend)
-        store = Store(pending, compaction_batch=2)
-        lessor = Lessor(pending, TTL_MIN_SECONDS, checkpoint_seconds)
-        lessor.restore()
-        for key, lease_id in finish(store.restore()).items():
-            lessor.attach(key, lease_id)
-        cluster = Cluster(pending)
-        cluster.restore()
-        mark = AppliedMark(pending)
-        founder = Member(7, ("http://localhost:2380",))
-        if wal.entries:
-            check_log_covers(mark, 0, wal.entries)
-            raft, storage = restarted_raft(
-                7, Snapshot(), wal.hard_state, wal.entries, mark, 10, True, lambda n: 0
-            )
-        else:
-            raft, storage = new_raft(founder, 10, True, lambda n: 0)
-        parts = Parts(
-            wal,
-            MemorySnapshotter(),
-            0,
-            backend,
-            pending,
-            store,
-            lessor,
-            cluster,
-            mark,
-            founder,
-            8,
-            raft,
-            storage,
+        self.wal = wal = HeldWAL() if wal is None else wal
+        self.backend = backend = RecordingBackend() if backend is None else backend
+        backend.durable = snapshot_count is not None
+        config = replace(
+            CONFIG,
+            backend_batch_limit=limit,
+            max_request_bytes=request_bytes_max,
+            snapshot_count=snapshot_count or 1,
         )
-        self.wal = wal
-        self._assemble(parts, links, limit, request_bytes_max, snapshot_count, life=len(wal.saves))
+        files = SimulatedFiles(Random(0))
+        with patch.multiple(
+            disk,
+            log_of=lambda config, files: Log(HeldLogFactory(wal), {}, files, "/one/member/wal"),
+            SnapshotFiles=lambda *arguments, sync: MemorySnapshotter(),
+            found=lambda config: Entrance(MEMBER, (MEMBER,), CLUSTER_ID),
+            CHECKPOINT_SECONDS=checkpoint_seconds,
+        ):
+            self._assemble(config, files, lambda directory: backend, None, life=len(wal.saves))
 
-    def _assemble(
-        self,
-        parts: Parts,
-        links: Sequence[Link] = (),
-        limit: int = 10_000,
-        request_bytes_max: int = 1024 * 1024,
-        snapshot_count: int | None = None,
-        kept: int = 5,
-        life: int = 0,
-    ) -> None:
-        """Put it together; ``life`` makes its request ids others than those of the lives before."""
+    def _assemble(self, config, files, open_backend, log_options, life):
+        """Build the member; ``life`` makes its request ids differ from those before a restart."""
         self.clock = Clock()
-        self.log_bytes = 0
-        self.backend = parts.backend
         self.writer, self.worker = Writer(), Writer()
         self.failures: list[Failure] = []
-        self.pending, self.store, self.mark, self.raft = parts.pending, parts.store, parts.mark, parts.raft
-        self.snapshotter = parts.snapshotter
-        self.lessor = parts.lessor
-        self.watches = Watches(self.store)
-        self.auth, self.alarms = AuthStore(self.pending), Alarms(self.pending)
-        self.auth.restore()
-        self.alarms.restore()
-        self.turn = Turn(self.clock)
-        self.member = EtcdServer(
+        self.closers: list[Callable[[], object]] = []
+        host = Host(
             clock=self.clock,
-            identity=parts.founder._replace(name="one", client_urls=("http://localhost:2379",)),
-            cluster_id=parts.cluster_id,
-            store=self.store,
-            leases=Leases(self.clock, self.lessor, ELECTION_SECONDS, retry_seconds=TIMEOUT_SECONDS),
-            watches=self.watches,
-            pending=self.pending,
-            cluster=parts.cluster,
-            auth=self.auth,
-            alarms=self.alarms,
-            quota=Quota(None, request_bytes_max, self.pending.size_in_use_bytes, 2 * 1024**3),
-            alarm_disarms=False,
-            wake=self.turn.wake,
-            encoder=Encoder((7 << 48) + (life << 20)),
-            request_bytes_max=request_bytes_max,
-            request_timeout_seconds=TIMEOUT_SECONDS,
-            election_timeout_seconds=10 * TICK_SECONDS,
-            compaction_pause_seconds=0.01,
-            clustering=Options(NoPeers(), "3.6.0"),
+            wall=self.clock.seconds,
+            files=files,
+            open_backend=open_backend,
+            log_options=lambda directory, busy: log_options,
+            run_in_writer=self.writer,
+            run_in_worker=self.worker,
+            draw=lambda limit: life << 20 if limit == FIRST_IDS else 0,
+            jitter=lambda: 0.0,
+            transport=NoPeers(),
             failed=self.failures.append,
         )
-        self.turn.before_writing(self.member.flush)
-        self.committer = Committer(
-            clock=self.clock,
-            pending=self.pending,
-            backend=self.backend,
-            run_in_writer=self.writer,
-            stamp=self._stamp,
-            failed=self.member.failed,
-            interval_seconds=INTERVAL_SECONDS,
-            operations_max=limit,
-        )
-        self.node = RaftNode(
-            clock=self.clock,
-            raft=self.raft,
-            storage=parts.storage,
-            wal=parts.wal,
-            tick_seconds=TICK_SECONDS,
-            apply=self.member.applying.apply,
-            failed=self.member.failed,
-            next_context=life << 20,
-            catch_up_entries=5000,
-        )
-        self.exchange = Exchange(
-            backend=self.backend,
-            committer=self.committer,
-            images=Images(SimulatedFiles(Random(0)), "snap", sync=True),
-            snapshotter=parts.snapshotter,
-            slices=Slices(self.clock),
-            run_in_writer=self.writer,
-            run_in_worker=self.worker,
-            mark=lambda view: read_mark(view.get),
-            membership=lambda view: b"",
-            replica=cast(Any, None),  # nobody sends a store to who is alone
-            replaced=lambda put_in_place: None,
-            applied=lambda: self.member.applied_index,
-            seconds=self.clock.seconds,
-        )
-        self.snapshots = Snapshots(
-            clock=self.clock,
-            snapshotter=parts.snapshotter,
-            wal=parts.wal,
-            run_in_worker=self.worker,
-            applied=lambda: self.node.applied_index,
-            log_bytes=lambda: self.log_bytes,
-            state=self._state,
-            commit=lambda: self.committer.flush(mark=True),
-            record=self.node.record_snapshot,
-            purge_images=self.exchange.purge,
-            failed=self.member.failed,
-            every=snapshot_count,
-            recorded=parts.recorded,
-            wals_max=kept,
-            snapshots_max=kept,
-        )
-        store_applier = StoreApplier(
-            self.store,
-            self.lessor,
-            parts.cluster,
-            self.auth,
-            self.alarms,
-            self.member.header,
-            self.member.compact_later,
-        )
-
-        def wanted() -> list[Link]:
-            return [
-                *links,
-                *([CorruptApplier] if self.alarms.is_active(CORRUPT) else []),
-                *([CappedApplier] if self.alarms.is_active(NOSPACE) else []),
-                *([self._auth_link] if self.auth.enabled else []),
-            ]
-
-        self.applier = Chain(store_applier, wanted)
-        self.auth.on_changed.append(self.applier.rebuild)
-        self.alarms.on_changed.append(self.applier.rebuild)
-
-    def _auth_link(self, following: IApplier) -> IApplier:
-        return AuthApplier(following, Permissions(self.auth, self.lessor))
-
-    def _stamp(self) -> None:
-        self.mark.write(self.member.applied_index, self.member.applied_term, self.raft.status().configuration)
-
-    def _state(self) -> Snapshot:
-        conf_state = self.raft.status().configuration
-        return Snapshot(self.node.applied_index, self.node.applied_term, conf_state)
+        self.assembly = assembly = Assembly(config, host, self.closers)
+        self.member = member = assembly.member
+        self.disk, self.turn = assembly.disk, assembly.turn
+        self.snapshotter, self.lessor = self.disk.snapshots, self.disk.lessor
+        self.pending, self.store, self.watches = member.pending, member.store, member.watches
+        self.auth, self.alarms, self.mark = member.auth, member.alarms, self.disk.mark
+        self.committer, self.snapshots, self.exchange = member.committer, member.snapshots, member.exchange
+        self.node, self.raft = member.node, member.node.raft
 
     def start(self) -> Running:
         """Start it, and let the turn end."""
-        unfinished = self.store.unfinished_compaction
-        if unfinished is not None:
-            self.member.compact_later(unfinished, self.store.resume_compaction(unfinished))
-        self.ready = self.member.start(
-            self.node,
-            self.committer,
-            self.snapshots,
-            self.exchange,
-            self.applier,
-            self.mark.index,
-            self.mark.term,
-        )
+        self.ready = self.assembly.start()
         self.end_turn()
         return self
 

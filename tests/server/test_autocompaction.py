@@ -36,7 +36,7 @@ class AutoCompactionTests(SynchronousTestCase):
         """How old each revision was, in minutes, when it was compacted."""
         return [round(hours * 60) - revision + 1 for hours, revision in self.compacted]
 
-    def propose(self, kind: str, raw: bytes, request: Any, waiter: Any) -> None:
+    def propose(self, kind: str, request: Any, waiter: Any) -> None:
         """What the leader does."""
         if not self.leads:
             raise NotPrimaryError

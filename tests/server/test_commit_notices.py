@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.server.harness import HeldWAL
+from tests.server.harness import HeldWAL, idle_intake
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
@@ -35,7 +35,16 @@ class TellingTests(SynchronousTestCase):
         self.raft = RawNode(Config(id=ONE, storage=storage, draw=lambda n: 0, applied=1, pre_vote=False))
         peers: Any = self
         self.node = RaftNode(
-            self.clock, self.raft, storage, self.wal, 0.1, self.apply, self.failures.append, 0, 5000, peers
+            self.clock,
+            self.raft,
+            storage,
+            self.wal,
+            0.1,
+            self.apply,
+            self.failures.append,
+            idle_intake(self.raft),
+            5000,
+            peers,
         )
         self.node.start()
         self.raft.campaign()
@@ -66,7 +75,8 @@ class TellingTests(SynchronousTestCase):
         self.node.flush()
 
     def put(self, count: int = 1) -> None:
-        self.node.proposals.waiting += [b"put"] * count
+        for number in range(count):
+            self.node.intake.proposals.add(b"put %d" % number, None, None, 0.0)
         self.node.flush()
 
     def test_append_before_the_save(self) -> None:

@@ -11,8 +11,9 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.errors import BackendError, Code, RequestTooLargeError, StoppedError, TooManyRequestsError
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, PutResponse
 from twistedetcd.raft.types import EntryType
+from twistedetcd.server.intake import PROPOSALS_MAX
 from twistedetcd.server.log_trimmer import COMPACT_EVERY
-from twistedetcd.server.member import PROPOSALS_MAX, SWEEP_SECONDS
+from twistedetcd.server.member import SWEEP_SECONDS
 
 STOPPED = (Code.UNAVAILABLE, "etcdserver: server stopped")
 TIMED_OUT = (Code.UNAVAILABLE, "etcdserver: request timed out")
@@ -107,7 +108,7 @@ class SavingTests(SynchronousTestCase):
             def reply(self, message: bytes) -> None:
                 super().reply(message)
                 running.put(b"second", client=inner)
-                running.member.flush()
+                running.member.node.flush()
 
         running.put(b"first", client=Chatty())
         third = running.put(b"third")
@@ -393,13 +394,13 @@ class StartTests(SynchronousTestCase):
         self.successResultOf(running.member.stop())
         again = Running(running.wal)
         again.writer.holding = True
-        apply = again.applier.apply
+        apply = again.member.applying._applier.apply
 
         def and_many_more(request: Any, entry: Any) -> Any:
             again.pending.operations += 100_000
             return apply(request, entry)
 
-        again.applier.apply = and_many_more
+        again.member.applying._applier.apply = and_many_more
         again.start()
         self.successResultOf(again.ready)
 

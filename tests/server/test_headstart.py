@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.server.harness import HeldWAL
+from tests.server.harness import HeldWAL, idle_intake
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
@@ -75,7 +75,18 @@ class ElectionTests(SynchronousTestCase):
         storage.apply_snapshot(Snapshot(1, 1, ConfState((1, 2, 3))))
         raft = RawNode(Config(id=1, storage=storage, draw=lambda n: 3, applied=1, election_ticks=10))
         peers: Any = self
-        node = RaftNode(clock, raft, storage, HeldWAL(), TICK_SECONDS, lambda _: 0, self.fail, 0, 5000, peers)
+        node = RaftNode(
+            clock,
+            raft,
+            storage,
+            HeldWAL(),
+            TICK_SECONDS,
+            lambda _: 0,
+            self.fail,
+            idle_intake(raft),
+            5000,
+            peers,
+        )
         node.start()
         self.addCleanup(node.stop)
         if hastened:

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.server.harness import HeldWAL
+from tests.server.harness import HeldWAL, idle_intake
 from twistedetcd.raft.changebytes import decode_change, encode_change
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
@@ -42,7 +42,16 @@ class HeldSnapshotTests(SynchronousTestCase):
         self.installs: list[tuple[int, Deferred[None]]] = []
         peers: Any = self
         self.node = RaftNode(
-            self.clock, self.raft, storage, self.wal, 0.1, self.apply, self.fail, 0, 5000, peers
+            self.clock,
+            self.raft,
+            storage,
+            self.wal,
+            0.1,
+            self.apply,
+            self.fail,
+            idle_intake(self.raft),
+            5000,
+            peers,
         )
         self.node.applied_index = self.node._handed_out = 1
         self.node.start()

@@ -112,8 +112,7 @@ class LeaseCase(SynchronousTestCase):
     def revokes(self) -> int:
         """Revokes on their way."""
         return sum(
-            request.kind == kinds.LEASE_REVOKE
-            for _, request, _, _ in self.running.member._pending_requests.values()
+            request.kind == kinds.LEASE_REVOKE for _, request, _, _ in self.running.member.intake.proposals
         )
 
 
@@ -182,16 +181,16 @@ class ExpiryTests(LeaseCase):
     def test_lost_revoke(self) -> None:
         """A revoke that got lost is made again, within the time that a request may take."""
         lost: list[str] = []
-        propose = self.running.member.propose_as_leader
+        propose = self.running.member.intake.propose_as_leader
 
-        def losing(kind: str, raw: bytes, message: Any, waiter: Any) -> None:
+        def losing(kind: str, message: Any, waiter: Any) -> None:
             if kind == kinds.LEASE_REVOKE and len(lost) < 3:
                 lost.append(kind)
                 waiter.fail(Code.UNAVAILABLE, "lost")
             else:
-                propose(kind, raw, message, waiter)
+                propose(kind, message, waiter)
 
-        self.patch(self.running.member, "propose_as_leader", losing)
+        self.patch(self.running.member.intake, "propose_as_leader", losing)
         for lease_id in (1, 2, 3):
             self.grant(lease_id, 5)
         self.running.pump(5.0 + LATE)
@@ -278,7 +277,7 @@ class SlowTests(LeaseCase):
         client = self.running.propose(kinds.LEASE_REVOKE, LeaseRevokeRequest(ID=1))
         self.running.one_turn()
         self.running.one_turn()
-        self.assertTrue(self.running.member.behind)
+        self.assertTrue(self.running.member.applying.behind)
         return client
 
     def test_renewed_while_it_is_revoked(self) -> None:

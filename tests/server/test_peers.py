@@ -155,12 +155,13 @@ class PeersCase(SynchronousTestCase):
             self.cluster,
             lambda: self.woken.append(None),
             lambda: self.woken.append(None),
+            self.exchange,
             lambda: self.lead,
             lambda: self.removed.append(None),
             lambda entry: None if entry.data == b"bad" else entry,
             TIMEOUT_SECONDS,
         )
-        self.peers.start(self.driver, self.exchange)
+        self.peers.start(self.driver)
 
     def change(self, kind: ConfChangeType, member: Member) -> None:
         context = b"" if kind == ConfChangeType.REMOVE_NODE else member.to_context()

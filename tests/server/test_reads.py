@@ -10,6 +10,7 @@ from tests.server.harness import Client, HeldWAL, Running
 from twistedetcd.errors import Code, EtcdError, TimeoutError
 from twistedetcd.raft.types import HardState, ReadState
 from twistedetcd.server.readindex import RETRY_SECONDS, ReadIndex
+from twistedetcd.server.times import LateAnswers
 
 TIMED_OUT = (Code.UNAVAILABLE, "etcdserver: request timed out")
 
@@ -46,7 +47,7 @@ class FakeRaft:
 
     def __init__(self) -> None:
         self.contexts: list[bytes] = []
-        self.reads = ReadIndex(100, self.contexts.append, lambda: 0.0)
+        self.reads = ReadIndex(100, self.contexts.append, lambda: 0.0, LateAnswers(0.0))
 
     def read(self, name: str, done: list[str], until: float = 7.0) -> Client:
         """A read that notes its name when it is carried out."""

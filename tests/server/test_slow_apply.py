@@ -21,7 +21,7 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnResponse,
 )
 from twistedetcd.raft.types import ConfChange, ConfChangeType
-from twistedetcd.server import applying, member
+from twistedetcd.server import applying, intake
 from twistedetcd.server.member import SWEEP_SECONDS
 from twistedetcd.work import SLICE_KEYS
 
@@ -225,7 +225,7 @@ class DeleteTests(SlowCase):
     def fill_queue(self, limit: str, value: int) -> None:
         self.delete_half()
         self.patch(applying, "BACKLOG_MAX", 0)
-        self.patch(member, limit, value)
+        self.patch(intake, limit, value)
         waiting = [self.running.put(b"k1", b"v" * 100) for _ in range(3)]
         self.running.one_turn()
         self.assertRaises(TooManyRequestsError, self.running.put, b"k1")

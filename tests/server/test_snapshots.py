@@ -58,12 +58,14 @@ class TakingTests(SnapshotCase):
     def test_bytes(self) -> None:
         """However few the entries, also after so many bytes of them, read at the start or saved since."""
         self.use(1000)
+        self.log_bytes = 0
+        self.patch(self.running.snapshots, "_log_bytes", lambda: self.log_bytes)
         for _ in range(3):
             before = self.recorded()
-            self.running.log_bytes += LOG_BYTES_MAX
+            self.log_bytes += LOG_BYTES_MAX
             self.put(1)
             self.assertEqual(before, self.recorded())
-            self.running.log_bytes += 1
+            self.log_bytes += 1
             self.put(1)
             self.assertEqual([*before, self.running.node.applied_index], self.recorded())
 
@@ -253,7 +255,7 @@ class PurgeTests(SnapshotCase):
         self.put(60)
         recorded = self.running.snapshots.recorded
         for index in range(recorded + 1, recorded + 20):
-            self.snapshotter.save(self.running._state()._replace(index=index))
+            self.snapshotter.save(self.running.snapshots._state()._replace(index=index))
         self.running.clock.advance(PURGE_SECONDS)
         known = [index for index, _ in self.snapshotter.list() if index <= recorded]
         self.assertEqual([60, 54, 48, 42, 36], known)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.server.harness import HeldWAL
+from tests.server.harness import HeldWAL, idle_intake
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
@@ -22,7 +24,16 @@ class TickTests(SynchronousTestCase):
         storage = MemoryStorage()
         raft = RawNode(Config(id=1, storage=storage, draw=lambda n: 0))
         self.node = RaftNode(
-            self.clock, raft, storage, HeldWAL(), TICK_SECONDS, lambda _: 0, self.fail, 0, 5000, None
+            self.clock,
+            raft,
+            storage,
+            HeldWAL(),
+            TICK_SECONDS,
+            lambda _: 0,
+            self.fail,
+            idle_intake(raft),
+            5000,
+            SimpleNamespace(shipping=False),
         )
         self.ticks: list[float] = []
         self.patch(raft, "tick", lambda: self.ticks.append(self.clock.seconds()))

@@ -41,7 +41,7 @@ class VersionsTests(SynchronousTestCase):
         peers: Any = self.peers
         self.versions = Versions(self.clock, self.cluster, 1, "3.6.14", peers, self.propose)
 
-    def propose(self, kind: str, raw: bytes, request: Any, waiter: Any) -> None:
+    def propose(self, kind: str, request: Any, waiter: Any) -> None:
         self.proposed.append(
             request.ver if kind == kinds.CLUSTER_VERSION_SET else f"{kind} {request.enabled}"
         )

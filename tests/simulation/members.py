@@ -194,7 +194,7 @@ class MembersScene(Scene):
         self.run_for(0.5)
         assembly = self.assembly(machine)
         configuration = assembly.member.node.raft.status().configuration
-        pending = Pending(assembly._disk.backend)
+        pending = Pending(assembly.disk.backend)
         stored = Cluster(pending)
         stored.restore()
         _, _, marked = read_mark(pending.get)
@@ -206,7 +206,7 @@ class MembersScene(Scene):
 
     def snapshot_view(self, machine: Machine) -> tuple[list[int], list[int]] | None:
         """Likewise in its newest ``.snap`` file, whose two accounts must agree; ``None`` if it has none."""
-        snapshot = next(self.assembly(machine)._disk.snapshots.load(), None)
+        snapshot = next(self.assembly(machine).disk.snapshots.load(), None)
         if snapshot is None:
             return None
         told = _roles(decode_membership(snapshot.data).members)

@@ -211,12 +211,12 @@ class CorruptScene(AlarmScene):
         """Change one byte of a value that a member has on its disk."""
         self.run_for(3.0)
         assembly = self.assembly(machine)
-        view = assembly._disk.backend.read()
+        view = assembly.disk.backend.read()
         key, record = next(iter(view.range(KEY, b"", None)))
         view.close()
         at = record.index(b"good")
         spoilt = record[:at] + b"f" + record[at + 1 :]
-        assembly._disk.backend.write({KEY: {key: spoilt}})
+        assembly.disk.backend.write({KEY: {key: spoilt}})
         assembly.member.pending._view.renew()
 
 

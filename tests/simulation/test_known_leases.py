@@ -152,7 +152,7 @@ class LeaseTests(LeaseScene):
             self.grant(number, 3)
             self.attach(b"%d" % number, number)
         deposed = self.leader
-        pending = self.assembly(deposed).member._pending_requests
+        pending = self.assembly(deposed).member.intake.proposals
         self.hand_over_slowly(self.followers[0], lambda: bool(pending))
         self.until(lambda: not self.keys(self.leader), 30.0)
         self.assertEqual(set(), sent & {kinds.LEASE_REVOKE})
@@ -194,7 +194,7 @@ class CheckpointTests(LeaseScene):
         sent = self.forwarded_kinds()
         self.grant(7, 60)
         self.run_for(3.0)
-        pending = self.assembly(self.leader).member._pending_requests
+        pending = self.assembly(self.leader).member.intake.proposals
         self.hand_over_slowly(self.followers[0], lambda: bool(pending))
         self.run_for(5.0)
         self.assertEqual(set(), sent & {kinds.LEASE_CHECKPOINT})
@@ -233,7 +233,7 @@ class InstalledTests(SnapshotScene, LeaseScene):
         self.writes(30)
         self.until(lambda: self.caught_up(away))
         member = self.assembly(away).member
-        self.patch(member._compacting, "_pause_seconds", 30.0)
+        self.patch(member.compactions._slices, "_pause_seconds", 30.0)
         outcomes = []
         for revision in (5, 10, 15):
             outcome: list[Any] = []
@@ -248,7 +248,7 @@ class InstalledTests(SnapshotScene, LeaseScene):
         self.until(lambda: self.caught_up(away) and self.installed == 1)
         self.run_for(1.0)
         self.assertTrue(all(isinstance(outcome[0], CompactionResponse) for outcome in outcomes), outcomes)
-        self.patch(member._compacting, "_pause_seconds", 0.0)
+        self.patch(member.compactions._slices, "_pause_seconds", 0.0)
         answer = self.ask(CompactionRequest(revision=20, physical=True), away)
         self.assertIsInstance(answer, CompactionResponse)
         self.assertEqual(1, len(self.hashes()))

@@ -121,7 +121,7 @@ class ReadTests(MembersScene):
         # It is told to take over at once; then nobody hears it any more.
         self.apart(away, ways="out")
         self.node(leader).transfer_leader(away.member_id)
-        self.assembly(leader).member.flush()
+        self.assembly(leader).member.node.flush()
         self.until(lambda: self.node(away).raft.term > self.node(leader).raft.term)
         self.apart(away)
         self.run_for(5.0)

@@ -57,7 +57,7 @@ class SnapshotScene(MembersScene):
     def fall_behind(self, prefix: bytes = b"w", count: int = 50) -> Machine:
         """The last follower is cut off for so long that the leader's log does not do."""
         away = self.followers[-1]
-        self.until(lambda: not self.assembly(self.leader).shipping, 60.0)
+        self.until(lambda: not self.assembly(self.leader).member.clustering.peers.shipping, 60.0)
         self.apart(away)
         self.writes(count, prefix=prefix)
         return away
@@ -78,8 +78,8 @@ class InstallTests(SnapshotScene):
         away = self.fall_behind()
         before = self.node(away).applied_index
         seen: list[tuple[bool, int]] = []
-        write = type(self.assembly(away)._disk.backend).write
-        backend = self.assembly(away)._disk.backend
+        write = type(self.assembly(away).disk.backend).write
+        backend = self.assembly(away).disk.backend
 
         def watched(engine: Any, batch: Any) -> None:
             write(engine, batch)
@@ -156,7 +156,7 @@ class InstallTests(SnapshotScene):
         self.writes(50)
         self.assertIsInstance(outcome[0], DeleteRangeResponse)
         made: list[Any] = []
-        self.assembly(self.leader)._exchange.image().addCallback(made.extend)
+        self.assembly(self.leader).member.exchange.image().addCallback(made.extend)
         self.run_for(1.0)
         snapshot, image = made
         sink = member.clustering.peers.receive_snapshot(
@@ -216,7 +216,7 @@ class InstallTests(SnapshotScene):
     def test_one_that_came_too_late(self) -> None:
         """A snapshot of what is there already is not taken, and its file goes away."""
         made: list[Any] = []
-        self.assembly(self.leader)._exchange.image().addCallback(made.extend)
+        self.assembly(self.leader).member.exchange.image().addCallback(made.extend)
         self.writes(5)
         snapshot, image = made
         member = self.assembly(self.followers[0]).member
@@ -241,15 +241,15 @@ class InstallTests(SnapshotScene):
         """
         self.run_for(6.0)
         leader = self.leader
-        exchange = self.assembly(leader)._exchange
+        exchange = self.assembly(leader).member.exchange
         member = self.assembly(leader).member
         found: list[Any] = []
-        run = self.assembly(leader)._committer._run_in_writer
+        run = self.assembly(leader).member.committer._run_in_writer
 
         def slowly(work: Any) -> Deferred[Any]:
             return run(work).addCallback(lambda _: self.caller.pause(0.2))
 
-        self.patch(self.assembly(leader)._committer, "_run_in_writer", slowly)
+        self.patch(self.assembly(leader).member.committer, "_run_in_writer", slowly)
         for number in range(5):
             self.ask(PutRequest(key=b"k"), leader)
             exchange.image().addCallback(found.append)
@@ -292,11 +292,11 @@ class InstallTests(SnapshotScene):
             held.append(Deferred())
             return held[-1]
 
-        self.patch(self.assembly(away)._exchange, "keep", keep)
+        self.patch(self.assembly(away).member.exchange, "keep", keep)
         self.heal()
         self.until(lambda: bool(held))
         self.run_for(0.5)
-        view = self.assembly(away)._disk.backend.read()
+        view = self.assembly(away).disk.backend.read()
         _, _, stored = read_mark(view.get)
         view.close()
         self.assertEqual(before, (sorted(stored.voters), sorted(stored.learners)))
@@ -332,7 +332,7 @@ class InstallTests(SnapshotScene):
     def test_second_one_while_the_first_is_kept(self) -> None:
         """A snapshot that comes while an earlier one is made durable waits until that one is installed."""
         away = self.fall_behind()
-        exchange = self.assembly(away)._exchange
+        exchange = self.assembly(away).member.exchange
         keep, gate, kept = exchange.keep, Deferred[None](), list[int]()
 
         def slow_keep(snapshot: Snapshot) -> Deferred[None]:

@@ -27,8 +27,8 @@ from twistedetcd.raft.types import NOBODY, ConfChange, ConfChangeType, ConfState
 from twistedetcd.schema import KEY
 from twistedetcd.server.alarms import Alarming
 from twistedetcd.server.bootstrap import AppliedMark
+from twistedetcd.server.intake import Intake
 from twistedetcd.server.leases import Leases
-from twistedetcd.server.member import EtcdServer
 from twistedetcd.snap.bbolt.reading import ImageFile
 from twistedetcd.testing.checks import Rule, Unknown
 from twistedetcd.testing.simulation import life
@@ -170,7 +170,7 @@ class MutationTests(SynchronousTestCase):
 
     def test_follower_that_does_not_wait(self) -> None:
         """A member answers linearizable reads from what it has."""
-        self.patch(EtcdServer, "read", lambda member, execute, call, request, _=False: execute(call, request))
+        self.patch(Intake, "read", lambda member, execute, call, request, _=False: execute(call, request))
         self.assert_caught()
 
     def test_revision_that_goes_back(self) -> None:

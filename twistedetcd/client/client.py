@@ -41,7 +41,7 @@ RETRY_SECONDS = 0.2
 REVOKE_SECONDS = 1.0
 """Maximum time that closing a client waits for its leases to be revoked."""
 T = TypeVar("T")
-Resource = TypeVar("Lasting", bound=Lease | Watch)
+Resource = TypeVar("Resource", bound=Lease | Watch)
 
 
 @implementer(IEtcdClient)

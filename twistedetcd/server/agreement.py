@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from google.protobuf.message import Message
 from twisted.internet.defer import Deferred, DeferredList, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
@@ -50,7 +51,7 @@ class Agreement:
         ourselves: int,
         wanted: str,
         peers: Peers,
-        propose: Callable[[str, bytes, Any, Waiter | None], None],
+        propose: Callable[[str, Message, Waiter | None], None],
     ) -> None:
         self._clock = clock
         self._cluster = cluster
@@ -103,7 +104,7 @@ class Agreement:
             return
         request = AppliersSetRequest(appliers=self._wanted)
         try:
-            self._propose(kinds.APPLIERS_SET, request.SerializeToString(), request, None)
+            self._propose(kinds.APPLIERS_SET, request, None)
         except EtcdError as error:  # the next look proposes it again
             self._log.debug("The applier links were not proposed: {error}", error=error)
 

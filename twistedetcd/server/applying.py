@@ -23,9 +23,10 @@ from twistedetcd.errors import EtcdError, StoppedError
 from twistedetcd.interfaces import IApplier, Work
 from twistedetcd.raft.errors import InvariantError
 from twistedetcd.raft.types import Entry
+from twistedetcd.server.proposals import Proposals
 from twistedetcd.server.slices import Slices
 from twistedetcd.server.times import ApplyTimes, LateAnswers
-from twistedetcd.server.wait import Waiter, Waits
+from twistedetcd.server.wait import Waiter
 
 BACKLOG_MAX = 5000  # committed entries that wait to be applied, beyond which requests are refused
 _NOT_DELIVERED = "failed to deliver the response to an applied request"
@@ -48,17 +49,19 @@ class Applying:
 
     Args:
         clock: For the turns of slow entries.
-        waits: What waits for which entry.
-        apply_raft_entry: Carries out an entry of raft's own, whether or not the backend has its effects.
-        applied: Called when entries were carried out.
-        put_off: Called with index and term when entries that were put off are carried out, too.
+        proposals: The requests in flight, whose waiters get the results.
+        applier: The outermost applier of the chain.
+        applied: Index and term of the last entry that the backend has applied.
+        times: Records how long entries take.
         failed: Called when an entry cannot be carried out; the member must stop.
         late: Told of requests that are answered late.
 
     Attributes:
         index: The index of the last applied entry.
         term: Its term.
-        times: How long entries took.
+        on_raft_entry: Called with each entry that holds no request, even if the backend has applied it.
+        on_applied: Called after each batch of entries.
+        on_caught_up: Called with index and term after entries that had to wait were applied.
     """
 
     _log = Logger()
@@ -66,21 +69,20 @@ class Applying:
     def __init__(
         self,
         clock: IReactorTime,
-        waits: Waits,
-        apply_raft_entry: Callable[[Entry], None],
-        applied: Callable[[], None],
-        put_off: Callable[[int, int], None],
+        proposals: Proposals,
+        applier: IApplier,
+        applied: tuple[int, int],
+        times: ApplyTimes,
         failed: Callable[[Failure], None],
         late: LateAnswers,
     ) -> None:
         self._late = late
-        self._pending = waits.pending
-        self._forwarded = waits.forwarded
-        self._apply_raft_entry = apply_raft_entry
-        self._applied = applied
-        self._put_off = put_off
+        self._proposals = proposals
+        self.on_raft_entry: list[Callable[[Entry], None]] = []
+        self.on_applied: list[Callable[[], None]] = []
+        self.on_caught_up: list[Callable[[int, int], None]] = []
         self._failed = failed
-        self._applier: IApplier | None = None
+        self._applier = applier
         self._slices = Slices(clock)
         self._backlog: deque[Entry] = deque()
         """Committed entries behind one that takes many turns."""
@@ -88,15 +90,10 @@ class Applying:
         self._held = False
         """Whether the store is being replaced; until that is done, committed entries wait in the backlog."""
         self._stopped = False
-        self.index = self.term = 0
-        self.times = ApplyTimes(clock.seconds)
+        self.index, self.term = applied
+        self.times = times
         self.revoking = 0
         """The lease whose keys the slow entry deletes; 0 for none."""
-
-    def start(self, applier: IApplier, index: int, term: int) -> None:
-        """Begin after the entry whose effects the backend has."""
-        self._applier = IApplier(applier)
-        self.index, self.term = index, term
 
     def stop(self) -> None:
         """Carry out nothing more.  What a slow entry did must not be committed; what waits for it fails."""
@@ -147,30 +144,28 @@ class Applying:
             raise InvariantError(f"entry {entry.index} is to be applied after entry {self.index}")
 
     def _apply(self, entries: Iterator[Entry]) -> None:
-        pending = self._pending
+        take = self._proposals.take
         applier = self._applier
-        assert applier is not None, "not started"
         times = self.times
         since, kind, count = times.now(), "", 0  # of the entries of one kind that were done last
         in_time, late = self._late.since(since), list[tuple[float, Any]]()
         for entry in entries:
             data = entry.data
             if entry.type or not data:
-                self._apply_raft_entry(entry)
+                for apply_raft_entry in self.on_raft_entry:
+                    apply_raft_entry(entry)
                 if entry.index > self.index:
                     self.index, self.term = entry.index, entry.term
                 continue
-            waiting = pending.pop(id(data), None)
             if entry.index <= self.index:
-                continue  # the backend has its effects already: the log is replayed after a restart
-            if waiting is None:
+                continue  # replayed from the WAL after a restart, but the backend already has its effects
+            proposal = take(data)
+            if proposal is None:
                 request, waiter, until = _decoded(entry), None, inf
-                if self._forwarded:
-                    waiting = self._forwarded.pop(kinds.request_id(data), None)
-                    if waiting is not None:
-                        _, _, waiter, until = waiting
             else:
-                _, request, waiter, until = waiting
+                proposed, request, waiter, until = proposal
+                if proposed != data:  # the log decides, not a request that merely has the same id
+                    request = _decoded(entry)
             if until < in_time:
                 late.append((until, request.message))
             if request.kind != kind:
@@ -205,7 +200,8 @@ class Applying:
             times.add(kind, since, count)
         if late:
             self._late.tell(times.now(), late)
-        self._applied()
+        for applied in self.on_applied:
+            applied()
 
     def _refused(self, entry: Entry, waiter: Waiter | None, error: EtcdError) -> None:
         """Note an entry that was refused, and so changed nothing, here and on every other member."""
@@ -263,7 +259,8 @@ class Applying:
         if backlog:
             self._check_next(backlog[0])
         self._apply(iter(backlog))
-        self._put_off(self.index, self.term)
+        for caught_up in self.on_caught_up:
+            caught_up(self.index, self.term)
 
 
 def _decoded(entry: Entry) -> Request:

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from google.protobuf.message import Message
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
@@ -52,7 +53,7 @@ class AutoCompaction:
         clock: IReactorTime,
         retention: Retention,
         revision: Callable[[], int],
-        propose: Callable[[str, bytes, Any, Waiter | None], None],
+        propose: Callable[[str, Message, Waiter | None], None],
     ) -> None:
         self._clock = clock
         self._retention = retention
@@ -95,7 +96,7 @@ class AutoCompaction:
     def _compact(self, revision: int) -> None:
         request = CompactionRequest(revision=revision)
         try:
-            self._propose(kinds.COMPACTION, request.SerializeToString(), request, _Compacted(self, revision))
+            self._propose(kinds.COMPACTION, request, _Compacted(self, revision))
         except EtcdError:
             return  # another member leads, or this one has too much to do: at the next look
         tell(self._log.info, "starting auto compaction", revision=revision)

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from math import inf
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -18,11 +17,9 @@ from twistedetcd.errors import (
     NeverProposedError,
     TimeoutError,
 )
-from twistedetcd.interfaces import IPeerTransport
-from twistedetcd.raft.types import NOBODY, ConfChange, ConfState, Entry
+from twistedetcd.raft.types import NOBODY, ConfState
 from twistedetcd.server.agreement import Agreement
 from twistedetcd.server.capabilities import Capabilities, SavedReplies
-from twistedetcd.server.exchange import Exchange
 from twistedetcd.server.headstart import HeadStart
 from twistedetcd.server.membership import Membership
 from twistedetcd.server.peers import Peers
@@ -31,61 +28,39 @@ from twistedetcd.server.raftnode import RaftNode
 from twistedetcd.server.succession import Succession
 from twistedetcd.server.transfer import Transfer
 from twistedetcd.server.versions import Versions
-from twistedetcd.server.wait import Waiter
 
 
 class Options(NamedTuple):
-    """What a member is told of its cluster at its start."""
+    """The settings for coordination between members."""
 
-    transport: IPeerTransport
-    """Carries messages to the other members."""
+    identity: Member
+    """This member as its configuration describes it."""
     version: str
     """This server's version, as the members of a cluster compare it."""
-    strict_reconfiguration: bool = True
+    request_timeout_seconds: float
+    election_timeout_seconds: float
+    strict_reconfiguration: bool
     """``--strict-reconfig-check``."""
-    hurry: Callable[[], None] | None = None
-    """See `Peers`; if not given, ``wake`` is called instead."""
-    head_start: bool = False
-    """``--initial-election-tick-advance``: see `twistedetcd.server.headstart`."""
-    appliers: str = ""
-    """The links before the store that all members have to have; see `twistedetcd.server.agreement`."""
-    downgrade_check_seconds: float = 5.0
-    """``--downgrade-check-time``: see `twistedetcd.server.versions`."""
-    saved_capabilities: SavedReplies = SavedReplies()
+    head_start: bool
+    """``--initial-election-tick-advance``."""
+    appliers: str
+    """The applier plugins that all members must have."""
+    downgrade_check_seconds: float
+    """``--downgrade-check-time``."""
+    saved_capabilities: SavedReplies
     """Keeps the other members' capabilities across restarts."""
-
-
-class MemberOfCluster(Protocol):
-    """What `Clustering` needs of its member; see `twistedetcd.server.member.EtcdServer`."""
-
-    def propose_own(self, kind: str, message: Any, waiter: Waiter | None) -> None:
-        """Propose a request of the member's own."""
-
-    def propose_as_leader(self, kind: str, raw: bytes, message: Any, waiter: Waiter | None) -> None:
-        """Propose if it leads; raises `EtcdError` if not."""
-
-    def removed(self) -> None:
-        """Stop the member, since it was removed from the cluster."""
-
-    def vet(self, entry: Entry) -> Entry | None:
-        """Return a forwarded proposal as it may enter the log, or ``None`` to drop it."""
 
 
 class Clustering:
     """
-    One member's place in its cluster.
+    Coordination with the other members: membership, leadership, versions and capabilities.
 
     Args:
-        clock: For time limits.
-        identity: The member.
-        cluster_id: The cluster's id.
+        clock: A monotonic clock.
         cluster: The members.
-        options: See `Options`.
-        member: The member itself.
-        new_id: Gives ids to requests.
-        wake: Makes sure that what was told to raft is acted upon before this reactor turn ends.
-        request_timeout_seconds: How long a request may wait.
-        election_timeout_seconds: How long it takes to find that there is no leader.
+        node: The raft node.
+        peers: The connections to the other members.
+        options: The settings.
 
     Attributes:
         alone: Whether this member is the only voter: then it leads, and need not ask a quorum.
@@ -98,91 +73,51 @@ class Clustering:
     """
 
     def __init__(
-        self,
-        clock: IReactorTime,
-        identity: Member,
-        cluster_id: int,
-        cluster: Cluster,
-        options: Options,
-        member: MemberOfCluster,
-        new_id: Callable[[], int],
-        wake: Callable[[], None],
-        request_timeout_seconds: float,
-        election_timeout_seconds: float,
+        self, clock: IReactorTime, cluster: Cluster, node: RaftNode, peers: Peers, options: Options
     ) -> None:
+        identity, intake = options.identity, node.intake
         self._clock = clock
         self._id = identity.id
         self._cluster = cluster
-        self._member = member
-        self._request_timeout_seconds = request_timeout_seconds
-        self._election_timeout_seconds = election_timeout_seconds
-        self._led_since = -2 * election_timeout_seconds
+        self._request_timeout_seconds = options.request_timeout_seconds
+        self._election_timeout_seconds = options.election_timeout_seconds
+        self._led_since = -2 * options.election_timeout_seconds
         """When it last heard of a new leader."""
         self._leaderless_since = -inf
         """If it knows no leader: since when."""
         self._leaving: IDelayedCall | None = None
-        self._node: RaftNode | None = None
+        self._node = node
         self.alone = self.learner = False
         self.configuration = ConfState()
-        self.peers = Peers(
-            clock,
-            options.transport,
-            identity.id,
-            cluster_id,
-            cluster,
-            wake,
-            options.hurry or wake,
-            lambda: self._lead,
-            member.removed,
-            member.vet,
-            request_timeout_seconds,
-        )
+        self.peers = peers
         self.membership = Membership(
             clock,
             cluster,
-            identity.id,
-            self.peers,
-            new_id,
-            wake,
+            node,
+            peers,
             options.strict_reconfiguration,
-            request_timeout_seconds,
+            options.request_timeout_seconds,
             self.members_changed,
         )
         self.capabilities = Capabilities(clock, cluster, identity.id, self.peers, options.saved_capabilities)
         cluster.on_published.append(self.capabilities.learn)
-        self._transfer = Transfer(clock, cluster, identity.id, self.peers.staying_since, wake)
+        self._transfer = Transfer(clock, cluster, identity.id, self.peers.staying_since, intake.wake)
         self._versions = Versions(
             clock,
             cluster,
             identity.id,
             options.version,
             self.peers,
-            member.propose_as_leader,
+            intake.propose_as_leader,
             options.downgrade_check_seconds,
         )
         self._agreement = Agreement(
-            clock, cluster, identity.id, options.appliers, self.peers, member.propose_as_leader
+            clock, cluster, identity.id, options.appliers, self.peers, intake.propose_as_leader
         )
-        self._publishing = Publishing(clock, identity, cluster, member.propose_own)
+        self._publishing = Publishing(clock, identity, cluster, intake.propose_own)
         self._succession: Succession | None = None
         self._has_head_start = options.head_start
-        self._head_start = HeadStart(clock, self._heard, lambda: self._lead != NOBODY, self._hasten)
-
-    @property
-    def _lead(self) -> int:
-        return self._node.raft.lead if self._node is not None else NOBODY
-
-    # Life.
-
-    def start(self, node: RaftNode, exchange: Exchange) -> None:
-        """
-        Start all parts.
-
-        Args:
-            node: Raft's driver, not started yet.
-            exchange: How whole stores come and go.
-        """
-        self._node = node
+        self._head_start = HeadStart(clock, self._heard, lambda: self._lead != NOBODY, node.hasten_election)
         if node.raft.config.pre_vote:
             self._succession = Succession(node, self._is_connected, lambda: self.configuration.voters)
             node.on_tick.append(self._succession.tick)
@@ -192,8 +127,14 @@ class Clustering:
         node.on_follower.append(self._versions.stop)
         node.on_follower.append(self._agreement.stop)
         node.on_applied.append(self._versions.applied)
-        self.membership.start(node)
-        self.peers.start(node, exchange)
+
+    @property
+    def _lead(self) -> int:
+        return self._node.raft.lead
+
+    def start(self) -> None:
+        """Connect to the other members and publish this one, before the raft node starts."""
+        self.peers.start(self._node)
         self.members_changed()
         self._publishing.start()
         if self._has_head_start:
@@ -210,13 +151,8 @@ class Clustering:
     def _heard(self) -> int:
         return len(self.peers.connected()) - 1
 
-    def _hasten(self) -> None:
-        assert self._node is not None, "not started"
-        self._node.hasten_election()
-
     def hand_over(self) -> Deferred[None]:
         """Hand over leadership before a stop; fires when another member leads, or the time for it is up."""
-        assert self._node is not None, "not started"
         return self._transfer.hand_over(self._node, self._election_timeout_seconds)
 
     def halt(self) -> None:
@@ -253,7 +189,6 @@ class Clustering:
         Raises:
             EtcdError: See `Transfer.move`.
         """
-        assert self._node is not None, "not started"
         return self._transfer.move(self._node, to, self._request_timeout_seconds)
 
     def _lead_changed(self, lead: int) -> None:
@@ -291,13 +226,8 @@ class Clustering:
             )
         return ""
 
-    def apply(self, change: ConfChange) -> None:
-        """Carry out a committed change of membership."""
-        self.membership.apply(change)
-
     def members_changed(self) -> None:
         """Update this member's role and its peers after a change of membership."""
-        assert self._node is not None, "not started"
         self.alone = self._node.raft.alone
         self.configuration = self._node.raft.status().configuration
         ourselves = self._cluster.member(self._id)
@@ -310,4 +240,4 @@ class Clustering:
 
     def _leave(self) -> None:
         self._leaving = None
-        self._member.removed()
+        self.peers.removed()

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Mapping
-from typing import Any, Protocol
+from typing import Any
 
 from google.protobuf.message import DecodeError
 from twisted.internet.defer import Deferred, DeferredList
@@ -22,7 +22,9 @@ from twistedetcd.cluster.alarms import CORRUPT
 from twistedetcd.errors import BadAnswerError, EtcdError, MemberError
 from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.pb.rpc_pb2 import HashKVResponse
+from twistedetcd.server.intake import Intake
 from twistedetcd.server.peers import Peers, read_number
+from twistedetcd.server.slices import Hashes
 from twistedetcd.telling import tell
 
 ANSWER_SECONDS = 60.0  # to hash a gigabyte takes some
@@ -32,24 +34,14 @@ EVERYBODY = 0
 """The id in an alarm that is about no member in particular."""
 
 
-class Hashing(Protocol):
-    """What is needed of the member."""
-
-    def hash(self, revision: int) -> Deferred[KeyValueHash]:
-        """Hash the store up to a revision, 0 for the current one."""
-
-    def caught_up(self, for_learners: bool = False) -> Deferred[None]:
-        """Fires once all that was committed by now is applied."""
-
-
 class Corruption:
     """
     One member's part in the comparison.
 
     Args:
         clock: For checks at intervals.
-        ourselves: This member's id.
-        member: See `Hashing`.
+        hashes: Hashes this member's store.
+        intake: Waits for this member to catch up.
         peers: Asks the other members.
         others: Returns their ids.
         alarm: Raises an alarm of a kind for a member.
@@ -61,16 +53,17 @@ class Corruption:
     def __init__(
         self,
         clock: IReactorTime,
-        ourselves: int,
-        member: Hashing,
+        hashes: Hashes,
+        intake: Intake,
         peers: Peers,
         others: Callable[[], Iterable[int]],
         alarm: Callable[[int, int], None],
         compacted_to: Callable[[], int],
     ) -> None:
         self._clock = clock
-        self._id = ourselves
-        self._member = member
+        self._id = peers.member_id
+        self._hash = hashes.hash
+        self._caught_up = intake.caught_up
         self._peers = peers
         self._others = others
         self._alarm = alarm
@@ -150,7 +143,7 @@ class Corruption:
 
     async def _hashes(self, revision: int) -> tuple[KeyValueHash, Mapping[int, KeyValueHash]]:
         """The hash of this member's store, and those of the others that can be compared with it."""
-        own: KeyValueHash = await self._member.hash(revision)
+        own: KeyValueHash = await self._hash(revision)
         connected = self._peers.connected()
         members = [member for member in self._others() if member in connected]
         body = own.revision.to_bytes(8, "big")
@@ -164,8 +157,8 @@ class Corruption:
         }
 
     async def _answer(self, revision: int) -> bytes:
-        await self._member.caught_up(for_learners=True)
-        found = await self._member.hash(revision)
+        await self._caught_up(for_learners=True)
+        found = await self._hash(revision)
         return HashKVResponse(
             hash=found.hash, compact_revision=found.compact_revision, hash_revision=found.revision
         ).SerializeToString()

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -31,10 +31,14 @@ from twistedetcd.errors import (
     NotPrimaryError,
     StoppedError,
 )
-from twistedetcd.interfaces import ILessor, Work
+from twistedetcd.interfaces import ILessor
 from twistedetcd.pb.rpc_pb2 import LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest
+from twistedetcd.server.applying import Applying
+from twistedetcd.server.clustering import Clustering
+from twistedetcd.server.intake import Intake
 from twistedetcd.server.peers import read_number
 from twistedetcd.server.readindex import when_confirmed
+from twistedetcd.server.slices import Slices
 from twistedetcd.server.wait import Waiter
 from twistedetcd.work import begin
 
@@ -46,35 +50,16 @@ CHECKPOINT_ENTRIES_MAX = 5  # in one look
 APPLIED_SECONDS_MAX = 1.0  # how long a request waits for entries committed before it to be applied
 
 
-class Proposer(Protocol):
-    """What `Leases` needs of its member; see `twistedetcd.server.member.EtcdServer`."""
+class LeaseContext(NamedTuple):
+    """The components of the member that `Leases` works with."""
 
-    @property
-    def behind(self) -> bool:
-        """Whether something is committed here that is not applied yet."""
-
-    @property
-    def revoking(self) -> int:
-        """The lease whose keys are being deleted, if that takes many turns; 0 for none."""
-
-    @property
-    def alone(self) -> bool:
-        """Whether this member is the only voter."""
-
-    def propose_as_leader(self, kind: str, raw: bytes, message: Any, waiter: Waiter | None) -> None:
-        """Have a request replicated if this member leads; raises `EtcdError` if it is not taken."""
-
-    def read(self, execute: Callable[[Any, Any], None], call: Any, request: Any) -> None:
-        """Carry out a linearizable read; raises `EtcdError` if it is not taken."""
-
-    def ask_leader(self, kind: str, body: bytes) -> Deferred[bytes]:
-        """Ask the leader."""
-
-    def read_slowly(self, work: Work[Any]) -> Deferred[Any]:
-        """Go on with slow work."""
-
-    def failed(self, failure: Failure) -> None:
-        """Stop the member, since it cannot go on."""
+    intake: Intake
+    applying: Applying
+    clustering: Clustering
+    slices: Slices
+    """Runs work that takes many reactor turns."""
+    failed: Callable[[Failure], None]
+    """Stops the member."""
 
 
 RENEW = "lease-renew"
@@ -98,6 +83,7 @@ class Leases:
     Args:
         clock: A monotonic one.
         lessor: The leases themselves.
+        member: The member's other components.
         extend_seconds: What a new leader adds to each lease: an election timeout.
         retry_seconds: When a lease whose revoke got lost is revoked again.
 
@@ -111,12 +97,15 @@ class Leases:
         self,
         clock: IReactorTime,
         lessor: ILessor,
+        member: LeaseContext,
         extend_seconds: float,
         retry_seconds: float,
     ) -> None:
         self._clock = clock
         self._now = clock.seconds
         self.lessor = lessor
+        self._member = member
+        member.clustering.peers.answers[RENEW] = self.answer_renewal
         self._extend_seconds = extend_seconds
         self._retry_seconds = retry_seconds
         self._timer: IDelayedCall | None = None
@@ -132,15 +121,11 @@ class Leases:
 
     # Its member's life.
 
-    def belong_to(self, member: Proposer) -> None:
-        """Set the member that these leases are of; called once, before anything else."""
-        self._member = member
-
     def lead(self) -> None:
         """Begin to count: the member leads, and has applied all that was acknowledged before."""
         work = begin(self.lessor.promote(self._now(), self._extend_seconds))
         if work is not None:
-            self._member.read_slowly(work).addErrback(self._not_counted)
+            self._member.slices.run(work).addErrback(self._not_counted)
         if self._timer is None:
             self._timer = self._clock.callLater(LOOK_SECONDS, self._look)
 
@@ -182,7 +167,7 @@ class Leases:
             for lease_id in [lease_id for lease_id in self._ending if lease_id not in self.lessor]:
                 for renewal in self._ending.pop(lease_id):
                     renewal.renewed(0)
-        while self._waiting and not self._member.behind:
+        while self._waiting and not self._member.applying.behind:
             self._waiting.popleft()[1]()
 
     def sweep(self, now: float) -> None:
@@ -195,7 +180,7 @@ class Leases:
     @property
     def here(self) -> bool:
         """Whether this member can say how long leases last, as far as it knows."""
-        return self.lessor.primary or self._member.alone
+        return self.lessor.primary or self._member.clustering.alone
 
     def when_applied(self, go_on: Callable[[], None], refuse: Callable[[EtcdError], None]) -> None:
         """
@@ -212,9 +197,9 @@ class Leases:
         """
         if not self.lessor.primary:
             raise NoLeaderError
-        if not self._member.alone:
-            self._member.read(_go_on, _Asker(refuse), go_on)
-        elif self._member.behind:
+        if not self._member.clustering.alone:
+            self._member.intake.read(_go_on, _Asker(refuse), go_on)
+        elif self._member.applying.behind:
             self._waiting.append((self._clock.seconds() + APPLIED_SECONDS_MAX, go_on, refuse))
         else:
             go_on()
@@ -228,15 +213,15 @@ class Leases:
         """
         if not self.lessor.primary:
             raise NoLeaderError
-        if self._member.alone:
+        if self._member.clustering.alone:
             go_on()
         else:
-            self._member.read(when_confirmed, _Asker(refuse), go_on)
+            self._member.intake.read(when_confirmed, _Asker(refuse), go_on)
 
     def renew_at_once(self, lease_id: int) -> int | None:
         """Renew a lease if nobody has to be asked; returns its TTL, or ``None`` if only `renew` can do it."""
         member = self._member
-        if self.lessor.primary and member.alone and not member.behind:
+        if self.lessor.primary and member.clustering.alone and not member.applying.behind:
             return self.lessor.renew(lease_id, self._now())
         return None
 
@@ -255,11 +240,11 @@ class Leases:
         if self.here:
             # An entry may take longer to apply than a lease lasts.  So only the renewal of a lease that may
             # be about to be granted, or to be revoked, waits for it.
-            known = lease_id in self.lessor and lease_id != member.revoking
+            known = lease_id in self.lessor and lease_id != member.applying.revoking
             when = self._when_leading if known else self.when_applied
             when(lambda: self._renew(lease_id, renewal), lambda error: _refuse(renewal, error))
         else:
-            asked = member.ask_leader(RENEW, lease_id.to_bytes(8, "big", signed=True))
+            asked = member.clustering.peers.ask_leader(RENEW, lease_id.to_bytes(8, "big", signed=True))
             asked.addCallback(_ttl).addCallbacks(renewal.renewed, _not_asked, errbackArgs=(renewal,))
 
     def answer_renewal(self, body: bytes) -> Deferred[bytes]:
@@ -280,7 +265,7 @@ class Leases:
         if not lessor.primary:
             _refuse(renewal, NotPrimaryError())
             return
-        if lease_id == self._member.revoking:
+        if lease_id == self._member.applying.revoking:
             self.renew(lease_id, renewal)  # since a moment ago: wait until it is gone
             return
         ttl = lessor.renew(lease_id, now)
@@ -352,9 +337,7 @@ class Leases:
             request = LeaseRevokeRequest(ID=lease_id)
             waiter = _Then(self._revoked, self._not_revoked)
             try:
-                self._member.propose_as_leader(
-                    kinds.LEASE_REVOKE, request.SerializeToString(), request, waiter
-                )
+                self._member.intake.propose_as_leader(kinds.LEASE_REVOKE, request, waiter)
             except EtcdError:
                 self._due.appendleft(lease_id)  # until the next look
                 return
@@ -385,7 +368,7 @@ class Leases:
                 return
 
     def _checkpoint(self, request: LeaseCheckpointRequest, waiter: Waiter | None) -> None:
-        self._member.propose_as_leader(kinds.LEASE_CHECKPOINT, request.SerializeToString(), request, waiter)
+        self._member.intake.propose_as_leader(kinds.LEASE_CHECKPOINT, request, waiter)
 
 
 class _Then:

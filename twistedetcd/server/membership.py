@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import Protocol
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IReactorTime
@@ -34,10 +33,9 @@ from twistedetcd.errors import (
     StoppedError,
     TooManyRequestsError,
 )
-from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import NOBODY, ConfChange, ConfChangeType, Role
 from twistedetcd.server.peers import Peers, read_number
-from twistedetcd.server.proposals import Proposals
+from twistedetcd.server.raftnode import RaftNode
 from twistedetcd.telling import tell
 
 CHANGES_MAX = 100  # of membership that wait to be carried out
@@ -55,21 +53,6 @@ _NAMES: dict[int, str] = {
 """What etcd calls the changes in its log."""
 
 
-class Driver(Protocol):
-    """What `Membership` needs of raft's driver; see `twistedetcd.server.raftnode.RaftNode`."""
-
-    @property
-    def raft(self) -> RawNode:
-        """The state machine."""
-
-    @property
-    def proposals(self) -> Proposals:
-        """What waits to be proposed."""
-
-    def when_advanced(self, go_on: Callable[[], None]) -> None:
-        """Call back once raft takes the next change."""
-
-
 class Membership:
     """
     Changes the members of the cluster.
@@ -77,10 +60,8 @@ class Membership:
     Args:
         clock: For deadlines.
         cluster: The members.
-        ourselves: This member's id.
-        peers: Connects it with the others.
-        new_id: Returns numbers never used before.
-        wake: Makes sure that what was proposed is looked at before this reactor turn ends.
+        node: The raft node.
+        peers: The connections to the other members.
         strict: ``--strict-reconfig-check``.
         timeout_seconds: How long a change may take.
         changed: Called when a change was carried out here.
@@ -96,32 +77,26 @@ class Membership:
         self,
         clock: IReactorTime,
         cluster: Cluster,
-        ourselves: int,
+        node: RaftNode,
         peers: Peers,
-        new_id: Callable[[], int],
-        wake: Callable[[], None],
         strict: bool,
         timeout_seconds: float,
         changed: Callable[[], None],
     ) -> None:
         self._clock = clock
         self._cluster = cluster
-        self._id = ourselves
+        self._id = node.raft.id
         self._peers = peers
-        self._new_id = new_id
-        self._wake = wake
+        self._new_id = node.intake.new_id
+        self._wake = node.intake.wake
         self._strict = strict
         self._timeout_seconds = timeout_seconds
         self._changed = changed
-        self._driver: Driver | None = None
+        self._node = node
         self._waiting: dict[int, tuple[float, Deferred[None]]] = {}
         self.promoted = 0
         self.not_promoted: Counter[str] = Counter()
         peers.answers[PROMOTE] = self._answer_promote
-
-    def start(self, driver: Driver) -> None:
-        """Set raft's driver; called before anything else."""
-        self._driver = driver
 
     # Called for clients.  Each returns a Deferred that fires once the change is in force here.
 
@@ -187,9 +162,8 @@ class Membership:
             raise
 
     def _promote(self, body: bytes) -> Deferred[bytes]:
-        assert self._driver is not None, "not started"
         number = read_number(body)
-        status = self._driver.raft.status()
+        status = self._node.raft.status()
         if status.soft_state.role is not Role.LEADER:
             raise NoLeaderError
         member = self._cluster.member(number)
@@ -236,7 +210,6 @@ class Membership:
         return self._peers.connected(self._clock.seconds() - STEADY_SECONDS)
 
     def _propose(self, kind: ConfChangeType, number: int, context: bytes) -> Deferred[None]:
-        assert self._driver is not None, "not started"
         if len(context) > CONTEXT_BYTES_MAX:
             return fail(RequestTooLargeError())
         if len(self._waiting) >= CHANGES_MAX:
@@ -244,7 +217,7 @@ class Membership:
         change = ConfChange(self._new_id(), kind, number, context)
         done: Deferred[None] = Deferred()
         self._waiting[change.id] = self._clock.seconds() + self._timeout_seconds, done
-        self._driver.proposals.add_change(change)
+        self._node.intake.proposals.add_change(change)
         self._wake()
         return done
 
@@ -269,19 +242,16 @@ class Membership:
 
         The client is told only once raft has advanced past this change, and takes the next one.
         """
-        assert self._driver is not None, "not started"
         before = self._cluster.member(change.node_id)
         refused = self._cluster.apply(change)
-        self._driver.raft.apply_conf_change(change if refused is None else change._replace(node_id=NOBODY))
+        self._node.raft.apply_conf_change(change if refused is None else change._replace(node_id=NOBODY))
         if refused is None:
             self._tell(change, before)
             self._changed()
         waiting = self._waiting.pop(change.id, None)
         if waiting is not None:
             done, result = waiting[1], refused
-            self._driver.when_advanced(
-                lambda: done.callback(None) if result is None else done.errback(result)
-            )
+            self._node.when_advanced(lambda: done.callback(None) if result is None else done.errback(result))
 
     def _tell(self, change: ConfChange, before: Member | None) -> None:
         """Log a change that was carried out."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from math import inf
-from typing import Protocol
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime
@@ -47,6 +46,8 @@ from twistedetcd.raft.types import (
     MessageType,
     Snapshot,
 )
+from twistedetcd.server.exchange import Exchange
+from twistedetcd.server.raftnode import RaftNode
 from twistedetcd.server.shipments import Shipments
 from twistedetcd.telling import seconds, tell
 
@@ -72,29 +73,6 @@ Answer = Callable[[bytes], Deferred[bytes]]
 """Answers another member's question; raises `EtcdError`, or fails with it, to refuse."""
 
 
-class Driver(Protocol):
-    """What `Peers` needs of raft's driver; see `twistedetcd.server.raftnode.RaftNode`."""
-
-    def step(self, message: Message) -> None:
-        """Take in a message."""
-
-    def report_unreachable(self, member: int) -> None:
-        """Messages were lost."""
-
-    def report_snapshot(self, member: int, *, delivered: bool) -> None:
-        """A snapshot arrived, or did not."""
-
-
-class Exchange(Protocol):
-    """How stores come and go; see `twistedetcd.server.exchange.Exchange`."""
-
-    def image(self) -> Deferred[tuple[Snapshot, IImage]]:
-        """The store as it is now."""
-
-    def sink(self, message: Message, arrived: Callable[[Message], None]) -> IImageSink:
-        """Take in a store; ``arrived`` is called with its message once it is durable."""
-
-
 @implementer(IRaftReceiver)
 class Peers:
     """
@@ -108,6 +86,7 @@ class Peers:
         cluster: The members.
         wake: Makes sure that what was told to raft is acted upon before this reactor turn ends.
         hurry: The same for what other members wait for: at once, if that is of use.
+        exchange: Takes and receives database snapshots.
         lead: Returns the leader's id, 0 for no leader.
         removed: Called when another member says that this one was removed.
         vet: Returns a forwarded proposal as it may enter the log, or ``None`` to drop it.
@@ -129,6 +108,7 @@ class Peers:
         cluster: Cluster,
         wake: Callable[[], None],
         hurry: Callable[[], None],
+        exchange: Exchange,
         lead: Callable[[], int],
         removed: Callable[[], None],
         vet: Callable[[Entry], Entry | None],
@@ -146,8 +126,8 @@ class Peers:
         self._told_removed = removed
         self._vet = vet
         self._request_timeout_seconds = request_timeout_seconds
-        self._driver: Driver | None = None
-        self._exchange: Exchange | None = None
+        self._node: RaftNode | None = None
+        self._exchange = exchange
         self._known: dict[int, tuple[str, ...]] = {}
         self._sending = 0
         self.sent: dict[int, Shipments] = {}
@@ -164,15 +144,9 @@ class Peers:
 
     # Life.
 
-    def start(self, driver: Driver, exchange: Exchange) -> None:
-        """
-        Begin to listen and to dial.
-
-        Args:
-            driver: Raft's.
-            exchange: How stores come and go.
-        """
-        self._driver, self._exchange = driver, exchange
+    def start(self, node: RaftNode) -> None:
+        """Start listening and dialing, and deliver the received messages to ``node``."""
+        self._node = node
         self._transport.start(self)
         self.members_changed()
 
@@ -269,7 +243,6 @@ class Peers:
         if message.to not in self._known or self._sending >= SNAPSHOTS_MAX or too_soon:
             self._clock.callLater(0, self._report, message.to, False)
             return
-        assert self._exchange is not None, "not started"
         self._sending += 1
         self._exchange.image().addCallback(self._ship, message).addErrback(self._not_shipped, message)
 
@@ -319,8 +292,8 @@ class Peers:
         self._report(member, delivered)
 
     def _report(self, member: int, delivered: bool) -> None:
-        if not self._stopped and self._driver is not None:
-            self._driver.report_snapshot(member, delivered=delivered)
+        if not self._stopped and self._node is not None:
+            self._node.report_snapshot(member, delivered=delivered)
             self._wake()
 
     # Messages of the other members.
@@ -357,8 +330,8 @@ class Peers:
             self._hurry()
 
     def _step(self, message: Message) -> None:
-        if self._driver is not None and not self._stopped:
-            self._driver.step(message)
+        if self._node is not None and not self._stopped:
+            self._node.step(message)
             self._stepped = True
 
     def _arrived(self, message: Message) -> None:
@@ -373,13 +346,12 @@ class Peers:
             raise StoppedError
         if message.to != self.member_id or message.snapshot is None:
             raise UnsupportedError(f"that is no snapshot for member {self.member_id:x}")
-        assert self._exchange is not None, "not started"
         return self._exchange.sink(message, self._arrived)
 
     def unreachable(self, member: int) -> None:
         """See `IRaftReceiver.unreachable`."""
-        if self._driver is not None and not self._stopped:
-            self._driver.report_unreachable(member)
+        if self._node is not None and not self._stopped:
+            self._node.report_unreachable(member)
 
     def snapshot_sent(self, member: int, delivered: bool) -> None:
         """See `IRaftReceiver.snapshot_sent`."""

@@ -1,113 +1,174 @@
-"""A turn's proposals: a leader appends them to its log, other members forward them to the leader."""
+"""
+The write requests in flight on this member, from their arrival until their entry is applied.
+
+A request that this member appends itself is found again by the identity of its entry's data, which raft never
+copies, so applying it parses nothing twice. A request that was forwarded to the leader comes back as a new
+object, and is found by its request id.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterator, Sequence
-from typing import Protocol
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain, takewhile
+from typing import NamedTuple
 
 from twisted.logger import Logger
 
+from twistedetcd.apply.request import Request, request_id
+from twistedetcd.errors import EtcdError, NotPrimaryError
 from twistedetcd.raft.errors import ProposalDroppedError
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import ConfChange, Role
+from twistedetcd.server.wait import Waiter
 
-FORWARDED_BYTES = 1024 * 1024  # of proposals in one message to the leader; a larger one goes by itself
+FORWARDED_BYTES = 1024 * 1024
+"""Maximum size of the proposals in one message to the leader; a larger proposal is sent by itself."""
+
+_new = tuple.__new__  # skips the named tuple's constructor, which is written in Python
 
 
-class Told(Protocol):
-    """Hears what becomes of proposals."""
+class Proposal(NamedTuple):
+    """A write request in flight."""
 
-    def forwarded(self, proposals: Sequence[bytes]) -> None:
-        """These are on their way to the leader: what comes back as an entry is not the same object."""
-
-    def not_proposed(self, proposals: Sequence[bytes]) -> None:
-        """These will not be proposed: only a leader may, and this member does not lead any more."""
+    data: bytes
+    """The entry's data. Holding it keeps other objects from reusing its identity."""
+    request: Request
+    waiter: Waiter | None
+    deadline: float
 
 
 class Proposals:
     """
-    Proposals that wait for the end of the turn, or for a leader.
+    The requests in flight, oldest first.
 
     Args:
-        raft: Takes them.
-        told: Hears what becomes of them; ``None`` for a member that will always be alone.
+        raft: Receives the proposals.
 
     Attributes:
-        waiting: Entries' data, in the order they came.
-        has_room: Asked before they are proposed; until it says so, they wait.
+        queued: The entry data not yet passed to raft, in order of arrival. Read-only.
+        failed: How many requests were dropped or timed out.
     """
 
     _log = Logger()
 
-    def __init__(self, raft: RawNode, told: Told | None) -> None:
+    def __init__(self, raft: RawNode) -> None:
         self._raft = raft
-        self._told = told
-        self.waiting: list[bytes] = []
-        self.has_room: Callable[[], bool] = lambda: True
+        self.queued: list[bytes] = []
+        self.failed = 0
         self._changes: list[ConfChange] = []
-        self._in_office: dict[int, int] = {}
-        """The term of each proposal that only that term's leader may make, by the identity of its data."""
+        self._by_identity: dict[int, Proposal] = {}
+        self._by_request_id: dict[int, Proposal] = {}
+        self._leader_terms: dict[int, int] = {}
+        """For queued proposals that only one term's leader may make: that term, by the data's identity."""
 
-    def add_as_leader(self, data: bytes) -> bool:
+    def __len__(self) -> int:
+        return len(self._by_identity) + len(self._by_request_id)
+
+    def __iter__(self) -> Iterator[Proposal]:
+        return chain(self._by_identity.values(), self._by_request_id.values())
+
+    def add(self, data: bytes, request: Request, waiter: Waiter | None, deadline: float) -> None:
+        """Queue a request until the next `propose`. Deadlines must not decrease."""
+        self.queued.append(data)
+        self._by_identity[id(data)] = _new(Proposal, (data, request, waiter, deadline))
+
+    def add_as_leader(self, data: bytes, request: Request, waiter: Waiter | None, deadline: float) -> None:
         """
-        Propose ``data`` with the others, unless this member has lost its leadership by then.
+        Queue a request that fails, instead of being forwarded, if this member loses its leadership first.
 
-        Returns:
-            Whether it leads now.  If it loses its leadership, `Told.not_proposed` is called.
+        Raises:
+            NotPrimaryError: This member is not the leader.
         """
         if self._raft.role is not Role.LEADER:
-            return False
-        self.waiting.append(data)
-        self._in_office[id(data)] = self._raft.term
-        return True
+            raise NotPrimaryError
+        self.add(data, request, waiter, deadline)
+        self._leader_terms[id(data)] = self._raft.term
 
     def add_change(self, change: ConfChange) -> None:
-        """Propose a change of membership with the others."""
+        """Queue a membership change."""
         self._changes.append(change)
 
-    def keep(self, wanted: Container[int]) -> None:
-        """Forget proposals that nothing waits for; ``wanted`` has the identities of the other ones' data."""
-        self.waiting = [data for data in self.waiting if id(data) in wanted]
-        # A new object may get the identity of a forgotten one.
-        self._in_office = {number: term for number, term in self._in_office.items() if number in wanted}
-
-    def propose(self) -> None:
-        """Propose all that waits; called when there is a leader."""
-        if self.waiting and self.has_room():
-            self._propose_data()
+    def propose(self, has_capacity: Callable[[], bool]) -> None:
+        """Pass the queue to raft, which must know a leader. Requests wait unless ``has_capacity()``."""
+        if self.queued and has_capacity():
+            self._propose_requests()
         if self._changes:
             self._propose_changes()
 
-    def _propose_data(self) -> None:
-        proposals, self.waiting = self.waiting, []
-        if self._in_office:
-            proposals = self._still_in_office(proposals)
+    def take(self, data: bytes) -> Proposal | None:
+        """Remove and return the request of a committed entry; ``None`` if it is not in flight here."""
+        found = self._by_identity.pop(id(data), None)
+        if found is None and self._by_request_id:
+            return self._by_request_id.pop(request_id(data), None)
+        return found
+
+    def expire(self, now: float, error_of: Callable[[float], EtcdError]) -> list[Proposal]:
+        """
+        Fail the requests whose deadline has passed. Those that raft already has may still be applied.
+
+        Args:
+            now: The current time.
+            error_of: Returns the error for a deadline.
+
+        Returns:
+            The expired requests that had a waiter.
+        """
+        expired = [
+            table.pop(key)
+            for table in (self._by_identity, self._by_request_id)
+            for key, _ in list(takewhile(lambda item: item[1].deadline <= now, table.items()))
+        ]
+        if expired:
+            self._unqueue_removed()
+        for proposal in expired:
+            self._fail(proposal, error_of(proposal.deadline))
+        return [proposal for proposal in expired if proposal.waiter is not None]
+
+    def fail_all(self, error: EtcdError) -> None:
+        """Fail every request, because the member is stopping."""
+        proposals = list(self)
+        self._by_identity.clear()
+        self._by_request_id.clear()
+        self._unqueue_removed()
+        for proposal in proposals:
+            self._fail(proposal, error)
+
+    def _fail(self, proposal: Proposal, error: EtcdError) -> None:
+        if proposal.waiter is not None:
+            self.failed += 1
+            proposal.waiter.fail(error.code, error.message)
+
+    def _unqueue_removed(self) -> None:
+        """Make sure that a request is not proposed after its client was told that it failed."""
+        live = self._by_identity
+        self.queued = [data for data in self.queued if id(data) in live]
+        self._leader_terms = {key: term for key, term in self._leader_terms.items() if key in live}
+
+    def _propose_requests(self) -> None:
+        if self._leader_terms:
+            self._drop_deposed()
+        queued = self.queued
         try:
-            if self._raft.role is Role.LEADER:
-                if not self._raft.propose_alone(proposals):
-                    self._raft.propose(proposals)
-            else:
-                self._forward(proposals)
-            self._in_office = {}
+            if self._raft.role is not Role.LEADER:
+                self._forward(queued)
+            elif queued and not self._raft.propose_alone(queued):
+                self._raft.propose(queued)
         except ProposalDroppedError:
-            self.waiting = proposals  # kept for the next leader; requests have a deadline
+            return  # they stay queued for the next leader, up to their deadlines
+        self.queued, self._leader_terms = [], {}
 
-    def _still_in_office(self, proposals: list[bytes]) -> list[bytes]:
-        """Leave out proposals that only the leader of an earlier term may make."""
-        term = self._raft.term if self._raft.role is Role.LEADER else 0
-        kept = [data for data in proposals if self._in_office.get(id(data), term) == term]
-        if len(kept) < len(proposals):
-            assert self._told is not None, "a member that is alone stays leader"
-            dropped = [data for data in proposals if self._in_office.get(id(data), term) != term]
-            self._in_office = {number: at for number, at in self._in_office.items() if at == term}
-            self._told.not_proposed(dropped)
-        return kept
+    def _drop_deposed(self) -> None:
+        current = self._raft.term if self._raft.role is Role.LEADER else 0
+        dropped = [self._by_identity.pop(key) for key, term in self._leader_terms.items() if term != current]
+        self._unqueue_removed()
+        for proposal in dropped:
+            self._fail(proposal, NotPrimaryError())
 
-    def _forward(self, proposals: list[bytes]) -> None:
-        assert self._told is not None, "a member that is alone leads"
-        for some in _pieces(proposals, FORWARDED_BYTES):
-            self._raft.propose(some)
-            self._told.forwarded(some)
+    def _forward(self, queued: list[bytes]) -> None:
+        for batch in _batches(queued, FORWARDED_BYTES):
+            self._raft.propose(batch)
+            for data in batch:
+                self._by_request_id[request_id(data)] = self._by_identity.pop(id(data))
 
     def _propose_changes(self) -> None:
         changes, self._changes = self._changes, []
@@ -115,18 +176,18 @@ class Proposals:
             try:
                 self._raft.propose_conf_change(change)
             except ProposalDroppedError as error:
-                self._log.debug("A change of membership was not proposed: {error}", error=error)
+                self._log.debug("raft dropped a membership change: {error}", error=error)
 
 
-def _pieces(proposals: Sequence[bytes], bytes_max: int) -> Iterator[list[bytes]]:
-    """Split proposals, in order, into lists of at most ``bytes_max``; a larger one is alone in its list."""
-    piece: list[bytes] = []
+def _batches(proposals: Sequence[bytes], bytes_max: int) -> Iterator[list[bytes]]:
+    """Split proposals, in order, into batches of at most ``bytes_max``; a larger one is its own batch."""
+    batch: list[bytes] = []
     size = 0
     for data in proposals:
-        if piece and size + len(data) > bytes_max:
-            yield piece
-            piece, size = [], 0
-        piece.append(data)
+        if batch and size + len(data) > bytes_max:
+            yield batch
+            batch, size = [], 0
+        batch.append(data)
         size += len(data)
-    if piece:
-        yield piece
+    if batch:
+        yield batch

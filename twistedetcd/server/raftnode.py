@@ -35,15 +35,14 @@ from twistedetcd.raft.types import (
     SoftState,
 )
 from twistedetcd.server.commit_notices import CommitNotices, only_tells
+from twistedetcd.server.intake import Intake
 from twistedetcd.server.leadership import Leadership
 from twistedetcd.server.log_trimmer import COMPACT_EVERY, LogTrimmer
-from twistedetcd.server.proposals import Proposals, Told
-from twistedetcd.server.readindex import ReadIndex
 
 _TYPE = attrgetter("type")
 
 
-class Peers(Told, Protocol):
+class Peers(Protocol):
     """What `RaftNode` needs of the connections to the other members."""
 
     def send(self, messages: Sequence[Message]) -> None:
@@ -77,8 +76,9 @@ class RaftNode:
         apply: Carries out committed entries, in order; returns the index of the last one carried out.  When
             entries that it put off are carried out, `applied_to` is called.
         failed: Called when the log or the applier failed; the member must stop.
-        peers: The other members; ``None`` for a member that will always be alone.
-        next_context: First number for `ReadIndex`.
+        peers: The other members.
+        intake: The writes and reads to pass to raft.
+        applied: Index and term of the last entry that the backend has applied.
         catch_up_entries: Applied entries that stay in memory for slow followers.
     """
 
@@ -93,9 +93,10 @@ class RaftNode:
         tick_seconds: float,
         apply: Callable[[Sequence[Entry]], int],
         failed: Callable[[Failure], None],
-        next_context: int,
+        intake: Intake,
         catch_up_entries: int,
-        peers: Peers | None = None,
+        peers: Peers,
+        applied: tuple[int, int] = (0, 0),
     ) -> None:
         self._clock = clock
         self._raft = raft
@@ -128,13 +129,10 @@ class RaftNode:
         self._known_lead = NOBODY
         self.leadership = Leadership(raft.id)
         self._advanced: list[Callable[[], None]] = []
-        self.applied_index = self.applied_term = 0
+        self.applied_index, self.applied_term = applied
         """Index and term of the last applied entry."""
-        self.proposals = Proposals(raft, peers)
-        """This turn's proposals, which `flush` hands to raft."""
-        self.reads = ReadIndex(next_context, raft.read_index, clock.seconds)
-        self.on_dropped: Callable[[Sequence[Entry]], None] = lambda entries: None
-        """Called with proposals of another member that raft did not take, since the leadership changes."""
+        self.intake = intake
+        self.reads = intake.reads
         self.on_tick: list[Callable[[], None]] = []
         """Called after each tick."""
         self.on_lead: list[Callable[[int], None]] = []
@@ -244,7 +242,7 @@ class RaftNode:
                     self.reads.ask(self._clock.seconds())
                 else:
                     self._read_at(index)
-            self.proposals.propose()
+            self.intake.flush()
         self._carry_out()
 
     def _read_at(self, index: int) -> None:
@@ -271,7 +269,6 @@ class RaftNode:
         """Send heartbeats while waiting for the disk or a change of membership, to prevent an election."""
         heartbeats = self._raft.take_heartbeats()
         if heartbeats:
-            assert self._peers is not None, "a member that is alone has no peers"
             self._peers.send(heartbeats)
 
     def when_advanced(self, go_on: Callable[[], None]) -> None:
@@ -291,7 +288,7 @@ class RaftNode:
         try:
             self._raft.step(message)
         except ProposalDroppedError:
-            self.on_dropped(message.entries)
+            self.intake.adopt(message.entries)
         except RaftError as error:
             self._log.debug(
                 "A {kind} from {sender} was not taken: {error}",
@@ -389,7 +386,6 @@ class RaftNode:
             told(soft_state.lead)
 
     def _send(self) -> None:
-        assert self._peers is not None, "a member that is alone has no peers"
         messages, self._unsent = self._unsent, ()
         self._peers.send(self._commit_notices.along_with(messages))
 
@@ -402,7 +398,6 @@ class RaftNode:
             self._unsent = ()
 
     def _send_told(self, messages: Sequence[Message]) -> None:
-        assert self._peers is not None, "a member that is alone has no peers"
         self._peers.send(messages)  # but not `_unsent`, which may not be durable
 
     def _run(self, coroutine: Coroutine[Any, Any, None]) -> Deferred[None]:
@@ -422,7 +417,6 @@ class RaftNode:
 
         After a crash at any point, a restart finds either all of the old state, or the snapshot.
         """
-        assert self._peers is not None, "a member that is alone gets no snapshot"
         await self._peers.take_in(snapshot)
         await self.wal.save_snapshot(snapshot.index, snapshot.term, snapshot.conf_state, ready.hard_state)
         if ready.entries:
@@ -515,7 +509,7 @@ class RaftNode:
             self.reads.applied_to(self.applied_index)
         if self.applied_index > self._compact_at:
             self._compact_at = self.applied_index + self._compact_every
-            awaited = self._peers is not None and self._peers.shipping
+            awaited = self._peers.shipping
             self._log_trimmer.compact(self.applied_index, self._raft.status().configuration, awaited)
         if ready.soft_state is not None:
             for changed in self.on_leader if ready.soft_state.role == Role.LEADER else self.on_follower:

@@ -45,18 +45,20 @@ class ReadIndex:
         next_context: A number never used before, so that no late answer is taken for another one's.
         ask: Puts the question to raft.
         seconds: The clock.
+        late: Logs slow reads.
 
     Attributes:
         times: How long the reads took, once they were confirmed; those of a turn share their time.
         failed: How many were not confirmed in time.
         asked_again: How many answers of raft were late.
-        late: Told of reads that are carried out late.
     """
 
     _log = Logger()
-    late: LateAnswers | None = None
 
-    def __init__(self, next_context: int, ask: Callable[[bytes], None], seconds: Callable[[], float]) -> None:
+    def __init__(
+        self, next_context: int, ask: Callable[[bytes], None], seconds: Callable[[], float], late: LateAnswers
+    ) -> None:
+        self._late = late
         # In each list, reads are in the order of their deadlines.
         self.arrived: list[Read] = []
         self._asked: list[Read] = []
@@ -97,8 +99,8 @@ class ReadIndex:
             self.asked_again += 1
             self._put(now)
         self.failed += len(late)
-        if late and self.late is not None:
-            self.late.tell(now, [(until, request) for _, _, request, until in late])
+        if late:
+            self._late.tell(now, [(until, request) for _, _, request, until in late])
         _tell(late, error)
 
     def _put(self, now: float) -> None:
@@ -132,8 +134,8 @@ class ReadIndex:
         while confirmed and confirmed[0][0] <= applied:
             reads = confirmed.popleft()[1]
             began = self._seconds()
-            if reads and self.late is not None and reads[0][3] < self.late.since(began):
-                self.late.tell(began, [(until, request) for _, _, request, until in reads])
+            if reads and reads[0][3] < self._late.since(began):
+                self._late.tell(began, [(until, request) for _, _, request, until in reads])
             for done, (execute, call, request, _) in enumerate(reads):
                 try:
                     execute(call, request)

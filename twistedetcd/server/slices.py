@@ -225,6 +225,10 @@ class CompactionQueue:
         self._idle.append(done)
         return done
 
+    def stop(self) -> None:
+        """Stop compacting; the next start resumes the work."""
+        self._slices.stop()
+
     def give_up(self) -> None:
         """
         Forget all compactions: the store is replaced by one that knows what is left to compact.

@@ -27,7 +27,7 @@ class Streams:
 
     def __init__(self, clock: IReactorTime, has_leader: Callable[[], bool], check_seconds: float) -> None:
         self._clock = clock
-        self._has_leader = has_leader
+        self.has_leader = has_leader
         self._check_seconds = check_seconds
         self._streams: dict[End, str] = {}
         self._need_leader: dict[End, None] = {}
@@ -64,7 +64,7 @@ class Streams:
 
     def _look(self) -> None:
         self._check = self._clock.callLater(self._check_seconds, self._look)
-        self._leaderless = 0 if self._has_leader() else self._leaderless + 1
+        self._leaderless = 0 if self.has_leader() else self._leaderless + 1
         if self._leaderless >= LEADERLESS_CHECKS:
             for end in list(self._need_leader):
                 self._end(end, NoLeaderError())

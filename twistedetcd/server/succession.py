@@ -10,10 +10,9 @@ follower alone was cut off, the others still hear the leader, and refuse the pre
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Protocol
 
-from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import NOBODY, Role
+from twistedetcd.server.raftnode import RaftNode
 
 SILENT_TICKS = 3
 """A leader that is not connected is given up after so many ticks without a word: a connection that was only
@@ -22,34 +21,20 @@ TURN_TICKS = 2
 """How long each follower has to win before the next one campaigns."""
 
 
-class Driver(Protocol):
-    """What `Succession` needs of `twistedetcd.server.raftnode.RaftNode`."""
-
-    @property
-    def raft(self) -> RawNode:
-        """The state machine."""
-
-    def forget_leader(self) -> None:
-        """Forget which member leads."""
-
-    def campaign(self) -> None:
-        """Campaign now."""
-
-
 class Succession:
     """
     One member's part in it.
 
     Args:
-        driver: Raft's.
+        node: Raft's.
         connected: Whether a member is connected to this one.
         voters: Returns the ids of the voters.
     """
 
     def __init__(
-        self, driver: Driver, connected: Callable[[int], bool], voters: Callable[[], Sequence[int]]
+        self, node: RaftNode, connected: Callable[[int], bool], voters: Callable[[], Sequence[int]]
     ) -> None:
-        self._driver = driver
+        self._node = node
         self._connected = connected
         self._voters = voters
         self._met: set[int] = set()
@@ -60,12 +45,12 @@ class Succession:
     @property
     def leader_lost(self) -> bool:
         """Whether the leader that a follower knows is not connected any more: it misses what it is sent."""
-        raft = self._driver.raft
+        raft = self._node.raft
         return raft.role is Role.FOLLOWER and raft.lead in self._met and not self._connected(raft.lead)
 
     def tick(self) -> None:
         """Look at the leader; called after each tick of raft."""
-        raft = self._driver.raft
+        raft = self._node.raft
         self._met.update(voter for voter in self._voters() if self._connected(voter))
         if raft.role is Role.FOLLOWER and raft.lead == NOBODY:
             self._wait_for_turn()
@@ -74,10 +59,10 @@ class Succession:
         if self.leader_lost and raft.silent_ticks >= SILENT_TICKS:
             heirs = sorted(voter for voter in self._voters() if voter != raft.lead)
             self._turn = 1 + TURN_TICKS * heirs.index(raft.id) if raft.id in heirs else 0
-            self._driver.forget_leader()
+            self._node.forget_leader()
 
     def _wait_for_turn(self) -> None:
         if self._turn:
             self._turn -= 1
             if not self._turn:
-                self._driver.campaign()
+                self._node.campaign()

@@ -38,11 +38,11 @@ class ApplyTimes:
 
     _log = Logger()
 
-    def __init__(self, now: Callable[[], float]) -> None:
+    def __init__(self, now: Callable[[], float], slow_seconds: float = SLOW_SECONDS) -> None:
         self.now = now
         self.of: dict[tuple[str, bool], Histogram] = {}
         self.slow = 0
-        self.slow_seconds = SLOW_SECONDS
+        self.slow_seconds = slow_seconds
 
     def add(
         self, kind: str, since: float, succeeded: int, refused: int = 0, request: Asked | None = None
@@ -126,9 +126,9 @@ class LateAnswers:
 
     _log = Logger()
 
-    def __init__(self, timeout_seconds: float) -> None:
+    def __init__(self, timeout_seconds: float, late_seconds: float = LATE_SECONDS) -> None:
         self._timeout_seconds = timeout_seconds
-        self.late_seconds = LATE_SECONDS
+        self.late_seconds = late_seconds
 
     def since(self, now: float) -> float:
         """A request is late if it is answered now, and its deadline is before this."""

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Protocol
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from twistedetcd.cluster.members import Cluster
 from twistedetcd.errors import BadLeaderTransfereeError, NotLeaderError, TransferTooSlowError
+from twistedetcd.server.raftnode import RaftNode
 
 AGAIN_SECONDS = 0.1
 """A leader that stops looks this often whether the member that it hands over to is still there."""
@@ -20,17 +20,6 @@ So long it still passes on requests after that.  Others send it theirs until the
 clients would wait for the lost ones until their time is up.
 """
 _NOBODY = -1
-
-
-class Driver(Protocol):
-    """What `Transfer` needs of raft's driver; see `twistedetcd.server.raftnode.RaftNode`."""
-
-    @property
-    def is_leader(self) -> bool:
-        """Whether this member leads, as far as it knows."""
-
-    def transfer_leader(self, to: int) -> None:
-        """Ask to hand over."""
 
 
 class Transfer:
@@ -61,7 +50,7 @@ class Transfer:
         self._stopped = False
         self._waiting: list[tuple[int, Deferred[None], IDelayedCall]] = []
 
-    def move(self, driver: Driver, to: int, timeout_seconds: float) -> Deferred[None]:
+    def move(self, node: RaftNode, to: int, timeout_seconds: float) -> Deferred[None]:
         """
         Hand over to a member.
 
@@ -73,7 +62,7 @@ class Transfer:
             BadLeaderTransfereeError: There is no such voter.
             TransferTooSlowError: The other member did not lead in time.
         """
-        if not driver.is_leader:
+        if not node.is_leader:
             return fail(NotLeaderError())
         member = self._cluster.member(to)
         if member is None or member.is_learner:
@@ -81,7 +70,7 @@ class Transfer:
         if to == self._id:
             return succeed(None)
         moved = self._wait_for(to, timeout_seconds)
-        driver.transfer_leader(to)
+        node.transfer_leader(to)
         self._wake()
         return moved
 
@@ -91,7 +80,7 @@ class Transfer:
         self._waiting.append((to, done, timer))
         return done
 
-    def hand_over(self, driver: Driver, timeout_seconds: float) -> Deferred[None]:
+    def hand_over(self, node: RaftNode, timeout_seconds: float) -> Deferred[None]:
         """
         Hand over to the voter that has been connected for longest, if there is one and this member leads.
 
@@ -100,11 +89,11 @@ class Transfer:
         Returns:
             Fires `LINGER_SECONDS` after another one leads, or when the time is up or no voter is connected.
         """
-        return Deferred.fromCoroutine(self._hand_over(driver, self._clock.seconds() + timeout_seconds))
+        return Deferred.fromCoroutine(self._hand_over(node, self._clock.seconds() + timeout_seconds))
 
-    async def _hand_over(self, driver: Driver, until: float) -> None:
-        led = driver.is_leader
-        while driver.is_leader and not self._stopped and (left := until - self._clock.seconds()) > 0:
+    async def _hand_over(self, node: RaftNode, until: float) -> None:
+        led = node.is_leader
+        while node.is_leader and not self._stopped and (left := until - self._clock.seconds()) > 0:
             connected = [
                 (since, voter.id)
                 for voter in self._cluster.voters
@@ -113,8 +102,8 @@ class Transfer:
             if not connected:
                 return
             with suppress(TransferTooSlowError):
-                await self.move(driver, min(connected)[1], min(left, AGAIN_SECONDS))
-        if led and not driver.is_leader and not self._stopped:
+                await self.move(node, min(connected)[1], min(left, AGAIN_SECONDS))
+        if led and not node.is_leader and not self._stopped:
             with suppress(TransferTooSlowError):
                 await self._wait_for(_NOBODY, LINGER_SECONDS)
 

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any
 
+from google.protobuf.message import Message
 from twisted.internet.defer import Deferred, DeferredList, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
@@ -54,7 +55,7 @@ class Versions:
         ourselves: int,
         own: str,
         peers: Peers,
-        propose: Callable[[str, bytes, Any, Waiter | None], None],
+        propose: Callable[[str, Message, Waiter | None], None],
         downgrade_seconds: float = 5.0,
     ) -> None:
         self._clock = clock
@@ -133,6 +134,6 @@ class Versions:
     def _want(self, kind: str, request: Any) -> None:
         """Propose a request; if that is refused, the next look proposes it again."""
         try:
-            self._propose(kind, request.SerializeToString(), request, None)
+            self._propose(kind, request, None)
         except EtcdError as error:
             self._log.debug("The cluster's version was not proposed: {error}", error=error)

@@ -8,7 +8,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import StoppedError
-from twistedetcd.interfaces import IWatchable
+from twistedetcd.mvcc.watch import Watches
 from twistedetcd.server.slices import Slices
 
 
@@ -22,11 +22,12 @@ class WatchDriver:
         failed: Called when the history cannot be read; the member must stop.
     """
 
-    def __init__(self, clock: IReactorTime, watches: IWatchable, failed: Callable[[Failure], None]) -> None:
+    def __init__(self, clock: IReactorTime, watches: Watches, failed: Callable[[Failure], None]) -> None:
         self._slices = Slices(clock)
         self._watches = watches
         self._failed = failed
         self._working = False
+        watches.wake = self.wake
 
     def wake(self) -> None:
         """Begin, since there is work; no effect while it is under way."""

@@ -1,28 +1,21 @@
 """
-Puts a member together from its parts, to run on a given `Host`.
+Builds a member's object graph: the one wiring for production, embedding, simulation and tests.
 
-Only this module and ``disk.py`` name the concrete classes that every member is made of.
-`twistedetcd.service` puts one member on a reactor, threads and sockets; `twistedetcd.testing` puts several on
-one clock.
-
-Yours to change: which part gets which.
-With care: what happens before `EtcdServer.start`: from there on the log is written to.
-Never: a clock, thread, file or random number of its own; they come with the `Host`.
+The clock, threads, files and randomness all come from the `Host`. Components are built bottom-up; the few
+calls that go the other way are lambdas, which are first called after the member has started.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import cast
 
-from twisted.internet.defer import Deferred, execute
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.api.audit import Audit, JSONLines, Log, in_debug_log
+from twistedetcd.api.audit import Audit, JSONLines, in_debug_log
 from twistedetcd.api.identity import Identity, Tokens
 from twistedetcd.api.limits import UserLimits
 from twistedetcd.api.methods import methods
@@ -35,102 +28,61 @@ from twistedetcd.apply.chain import Chain, Link
 from twistedetcd.apply.permissions import Permissions
 from twistedetcd.apply.quota import QuotaApplier
 from twistedetcd.apply.request import Encoder
+from twistedetcd.apply.responses import Header
 from twistedetcd.apply.store import StoreApplier
 from twistedetcd.cluster.alarms import CORRUPT, NOSPACE
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.members import Cluster
 from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.config.retention import parse_retention
-from twistedetcd.errors import MemberError, NotPrimaryError, StoppedError
+from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
 from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.interfaces import (
     IWAL,
-    IBackend,
     IBoundedBatches,
     IBoundedWAL,
     ICallLink,
-    IFiles,
     IOverlay,
-    IPeerTransport,
     IReadTransaction,
-    RunInThread,
 )
 from twistedetcd.mvcc.watch import Watches
 from twistedetcd.peers.choice import NoPeers
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.turn import Turn
-from twistedetcd.protocols.yielding import GiveWay, keep_on
+from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import Message, Snapshot
+from twistedetcd.server.alarms import Alarming
+from twistedetcd.server.applying import Applying
 from twistedetcd.server.autocompaction import AutoCompaction, Retention
 from twistedetcd.server.bootstrap import read_mark
 from twistedetcd.server.capabilities import SavedReplies
 from twistedetcd.server.clocks import Clocks
-from twistedetcd.server.clustering import Options
+from twistedetcd.server.clustering import Clustering, Options
 from twistedetcd.server.committer import Committer
-from twistedetcd.server.defragmentation import Defragmentation, Replacement
+from twistedetcd.server.corruption import Corruption
+from twistedetcd.server.defragmentation import Defragmentation
 from twistedetcd.server.exchange import Exchange
-from twistedetcd.server.leases import Leases
-from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.intake import Conditions, Intake
+from twistedetcd.server.leases import LeaseContext, Leases
+from twistedetcd.server.member import Consensus, Controllers, EtcdServer, Periodic, State, Storage
+from twistedetcd.server.peers import Peers
+from twistedetcd.server.proposal_check import checked_proposal
+from twistedetcd.server.proposals import Proposals
 from twistedetcd.server.quota import Quota
 from twistedetcd.server.raftnode import RaftNode
-from twistedetcd.server.slices import Slices
+from twistedetcd.server.readindex import ReadIndex
+from twistedetcd.server.slices import CompactionQueue, Hashes, Slices
 from twistedetcd.server.snapshots import Snapshots
+from twistedetcd.server.streams import Streams
+from twistedetcd.server.times import ApplyTimes, LateAnswers
+from twistedetcd.server.watching import WatchDriver
 from twistedetcd.startup.disk import Disk
-from twistedetcd.startup.founding import Entrance
+from twistedetcd.startup.host import Host
 from twistedetcd.startup.links import Links
-from twistedetcd.wal.opening import LogOptions
 
 FIRST_IDS = 1 << 47  # the first id after a start is below this: half of the range is left to count up in
 GRPC_OVERHEAD_BYTES = 512 * 1024  # what a request message may be larger than an entry
 DEFAULT_QUOTA_BYTES = 2 * 1024**3
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Host:
-    """What a member runs on."""
-
-    clock: IReactorTime
-    """For timers, deadlines and leases: a monotonic one."""
-    wall: Callable[[], float]
-    """The machine's wall clock, in seconds of Unix time, to be compared with those of the other members."""
-    files: IFiles
-    """Where log and snapshots are."""
-    open_backend: Callable[[str], IBackend]
-    """Opens the engine in an existing directory."""
-    log_options: Callable[[str, Callable[[], bool]], LogOptions]
-    """
-    Returns how to keep the log, given an existing directory on its disk, and a function that returns whether
-    the engine writes so much that the disk is busy.
-    """
-    run_in_writer: RunInThread
-    """The one thread that writes to the engine."""
-    run_in_worker: RunInThread
-    """Runs whatever else blocks."""
-    draw: Callable[[int], int]
-    """
-    A `random.randrange` that nobody can guess, for election timeouts, ids that no earlier run of the member
-    used, tokens and salts.
-    """
-    jitter: Callable[[], float]
-    """A `random.random`, for what should not happen at the same time everywhere."""
-    transport: IPeerTransport
-    """Carries messages to the other members."""
-    failed: Callable[[Failure], None]
-    """Called when the member had to stop by itself."""
-    joined: Entrance | None = None
-    """The member's place in the cluster that it joins; see `twistedetcd.startup.disk.must_join`."""
-    replacement: Callable[[str], Replacement] | None = None
-    """Makes a new engine beside the one in a directory, for a defragmentation."""
-    lone_polls: int = 0
-    """As ``polls`` of `Turn`."""
-    run_in_hasher: RunInThread = execute
-    """Runs what takes a core for long: the hashes of passwords."""
-    audit: Log | None = None
-    """Where the audit log goes, if there is one."""
-    call_links: Sequence[Callable[[EtcdServer, Identity], ICallLink]] = ()
-    """Make further links of the chain around each call; they come before those of ours."""
-    give_way: GiveWay = keep_on
-    """As ``give_way`` of `Turn`."""
 
 
 class Assembly:
@@ -158,152 +110,279 @@ class Assembly:
     def __init__(self, config: Config, host: Host, closers: list[Callable[[], object]]) -> None:
         self._config = config
         self._host = host
-        clock = host.clock
         self._appliers = Links(config.applier)
-        self._disk = disk = Disk(
+        self.turn = Turn(host.clock, host.lone_polls, host.give_way)
+        self.disk: Disk = Disk(
             config,
             host.files,
             host.open_backend,
-            lambda directory: host.log_options(directory, lambda: committer.busy),
+            lambda directory: host.log_options(directory, lambda: storage.committer.busy),
             closers,
             host.joined,
         )
-        raft, storage = disk.raft(host.draw)
-        self.turn = Turn(clock, host.lone_polls, host.give_way)
-        # Random, not the time of day: with a clock set back, an old entry could be taken for a new request.
-        first = (disk.identity.node_id & 0xFFFF) << 48 | host.draw(FIRST_IDS)
-        self.member = member = EtcdServer(
-            clock=clock,
-            identity=disk.founder._replace(
-                id=disk.identity.node_id, name=config.name, client_urls=tuple(config.advertise_client_urls)
-            ),
-            cluster_id=disk.identity.cluster_id,
+        state = self._state()
+        storage = self._storage()
+        consensus = self._consensus(state, storage)
+        controllers = self._controllers(state, storage, consensus)
+        self.member: EtcdServer = EtcdServer(host.clock, state, storage, consensus, controllers)
+        tokens = self._tokens()
+        closers.append(tokens.stop)
+        identity = Identity(state.auth, tokens, config.client_cert_auth)
+        links = self._call_links(identity)
+        self.has_links = bool(links)
+        self.methods = self._methods(identity, links)
+
+    def start(self) -> Deferred[None]:
+        """Start the member as `EtcdServer.start` does, then run the initial corruption check if enabled."""
+        is_new = not self.disk.mark.index
+        started = self.member.start()
+        if "InitialCorruptCheck=true" in self._config.feature_gates and not is_new:
+            started.addCallback(lambda _: Deferred.fromCoroutine(self.member.corruption.check_own()))
+            started.addErrback(self._differs)
+        return started
+
+    def _failed(self, failure: Failure) -> None:
+        self.member.failed(failure)
+
+    def _state(self) -> State:
+        config, disk = self._config, self.disk
+        member_id, cluster_id = disk.identity
+        client_urls = tuple(config.advertise_client_urls)
+        return State(
+            identity=disk.founder._replace(id=member_id, name=config.name, client_urls=client_urls),
+            cluster_id=cluster_id,
+            header=Header(cluster_id, member_id),
             store=disk.store,
-            leases=Leases(
-                clock=clock,
-                lessor=disk.lessor,
-                extend_seconds=config.election_timeout_ms / 1000,
-                retry_seconds=request_timeout_seconds(config),
-            ),
-            watches=Watches(disk.store, self._receiver_failed),
             pending=disk.pending,
+            watches=Watches(disk.store, lambda: self._log.failure("failed to deliver events to a watcher")),
             cluster=disk.cluster,
             auth=disk.auth,
             alarms=disk.alarms,
-            quota=self._quota(),
-            alarm_disarms=config.quota_auto_disarm,
-            wake=self.turn.wake,
-            encoder=Encoder(first),
-            request_bytes_max=config.max_request_bytes,
-            request_timeout_seconds=request_timeout_seconds(config),
-            election_timeout_seconds=config.election_timeout_ms / 1000,
-            compaction_pause_seconds=config.compaction_sleep_interval_seconds,
-            clustering=Options(
-                host.transport,
-                ETCD_VERSION,
-                config.strict_reconfig_check,
-                self.turn.hurry,
-                config.initial_election_tick_advance,
-                self._appliers.wanted,
-                config.downgrade_check_time_seconds,
-                self._saved_capabilities(),
-            ),
-            failed=host.failed,
         )
-        member.applying.times.slow_seconds = config.warning_apply_duration_seconds
-        member.late.late_seconds = config.warning_unary_request_duration_seconds
-        self.turn.before_writing(member.flush)
-        mark, wal = disk.mark, disk.wal
-        self._committer = committer = Committer(
-            clock=clock,
-            pending=disk.pending,
-            backend=disk.backend,
-            run_in_writer=host.run_in_writer,
-            stamp=lambda: mark.write(
-                member.applied_index, member.applied_term, member.clustering.configuration
-            ),
-            failed=member.failed,
-            interval_seconds=config.backend_batch_interval_seconds,
+
+    def _storage(self) -> Storage:
+        clock, committer = self._host.clock, self._committer()
+        exchange, slow_reads = self._exchange(committer), Slices(clock)
+        compacting = Slices(clock, self._config.compaction_sleep_interval_seconds)
+        return Storage(
+            committer=committer,
+            exchange=exchange,
+            defragmentation=self._defragmentation(committer, exchange),
+            quota=self._quota(),
+            compactions=CompactionQueue(compacting, self._failed, clock.seconds),
+            hashes=Hashes(slow_reads, self.disk.store, clock.seconds),
+            slow_reads=slow_reads,
+        )
+
+    def _committer(self) -> Committer:
+        def stamp() -> None:
+            member = self.member
+            self.disk.mark.write(member.applied_index, member.applied_term, member.clustering.configuration)
+
+        return Committer(
+            clock=self._host.clock,
+            pending=self.disk.pending,
+            backend=self.disk.backend,
+            run_in_writer=self._host.run_in_writer,
+            stamp=stamp,
+            failed=self._failed,
+            interval_seconds=self._config.backend_batch_interval_seconds,
             operations_max=self._batch_limit(),
         )
-        self._node = node = RaftNode(
-            clock=clock,
-            raft=raft,
-            storage=storage,
-            wal=wal,
-            tick_seconds=config.tick_seconds,
-            apply=member.applying.apply,
-            failed=member.failed,
-            next_context=first,
-            catch_up_entries=config.snapshot_catchup_entries,
-            peers=self,
-        )
-        self._exchange = Exchange(
+
+    def _exchange(self, committer: Committer) -> Exchange:
+        host, disk = self._host, self.disk
+        return Exchange(
             backend=disk.backend,
             committer=committer,
             images=disk.images,
             snapshotter=disk.snapshots,
-            slices=Slices(clock),
+            slices=Slices(host.clock),
             run_in_writer=host.run_in_writer,
             run_in_worker=host.run_in_worker,
             mark=lambda view: read_mark(view.get),
             membership=_stored_membership,
             replica=disk,
-            replaced=self._replaced,
-            applied=lambda: member.applied_index,
-            seconds=clock.seconds,
+            replaced=lambda put_in_place: self.member.replace_store(put_in_place),
+            applied=lambda: self.member.applied_index,
+            seconds=host.clock.seconds,
         )
-        member.defragmentation = self._make_defragmentation()
-        member.answered = self.turn.answered
-        node.on_applied.append(self.turn.write_out)
-        self._clocks = Clocks(clock, host.wall, member.clustering.peers, member.clustering.others)
-        closers.append(self._clocks.stop)
-        self._snapshots = Snapshots(
+
+    def _consensus(self, state: State, storage: Storage) -> Consensus:
+        config, clock, disk, turn = self._config, self._host.clock, self.disk, self.turn
+        raft, raft_log = disk.raft(self._host.draw)
+        applied = disk.mark.index, disk.mark.term
+        late = LateAnswers(request_timeout_seconds(config), config.warning_unary_request_duration_seconds)
+        times = ApplyTimes(clock.seconds, config.warning_apply_duration_seconds)
+        intake = self._intake(raft, storage.quota, late)
+        chain = self._chain(state, storage)
+        applying = Applying(clock, intake.proposals, chain, applied, times, self._failed, late)
+        peers = self._peers(raft, storage.exchange)
+        node = RaftNode(
             clock=clock,
+            raft=raft,
+            storage=raft_log,
+            wal=disk.wal,
+            tick_seconds=config.tick_seconds,
+            apply=applying.apply,
+            failed=self._failed,
+            intake=intake,
+            catch_up_entries=config.snapshot_catchup_entries,
+            peers=_RaftPeers(peers, storage.exchange, applying),
+            applied=applied,
+        )
+        turn.before_writing(node.flush)
+        node.on_applied.append(turn.write_out)
+        applying.on_applied.append(lambda: turn.answered(bool(state.watches.count)))
+        clustering = Clustering(clock, disk.cluster, node, peers, self._cluster_options(state))
+        return Consensus(intake, node, applying, self._snapshots(node, clustering, storage), clustering, late)
+
+    def _intake(self, raft: RawNode, quota: Quota, late: LateAnswers) -> Intake:
+        now, timeout_seconds = self._host.clock.seconds, request_timeout_seconds(self._config)
+        # Random, not the time of day: with a clock set back, an old entry could be taken for a new request.
+        first_id = (raft.id & 0xFFFF) << 48 | self._host.draw(FIRST_IDS)
+        conditions = Conditions(
+            quota=quota,
+            auth=self.disk.auth,
+            is_learner=lambda: self.member.learner,
+            is_overloaded=lambda: self.member.pending.full or self.member.applying.full,
+            is_leader_lost=lambda: self.member.clustering.leader_lost,
+            deadline=lambda: now() + timeout_seconds,
+        )
+        reads = ReadIndex(first_id, raft.read_index, now, late)
+        return Intake(Proposals(raft), reads, Encoder(first_id), conditions, self.turn.wake)
+
+    def _chain(self, state: State, storage: Storage) -> Chain:
+        disk, quota = self.disk, storage.quota
+        store = StoreApplier(
+            disk.store,
+            disk.lessor,
+            disk.cluster,
+            disk.auth,
+            disk.alarms,
+            state.header,
+            storage.compactions.add,
+        )
+        chain = Chain(store, lambda: self._links(quota))
+        for listeners in (
+            disk.alarms.on_changed,
+            disk.auth.on_changed,
+            disk.cluster.on_appliers,
+            quota.on_near,
+        ):
+            listeners.append(chain.rebuild)
+        return chain
+
+    def _peers(self, raft: RawNode, exchange: Exchange) -> Peers:
+        cluster, bytes_max = self.disk.cluster, self._config.max_request_bytes
+        return Peers(
+            clock=self._host.clock,
+            transport=self._host.transport,
+            ourselves=raft.id,
+            cluster_id=self.disk.identity.cluster_id,
+            cluster=cluster,
+            wake=self.turn.wake,
+            hurry=self.turn.hurry,
+            exchange=exchange,
+            lead=lambda: raft.lead,
+            removed=lambda: self._failed(Failure(MemberRemovedError())),
+            vet=lambda entry: checked_proposal(entry, cluster) if len(entry.data) <= bytes_max else None,
+            request_timeout_seconds=request_timeout_seconds(self._config),
+        )
+
+    def _cluster_options(self, state: State) -> Options:
+        config = self._config
+        return Options(
+            identity=state.identity,
+            version=ETCD_VERSION,
+            request_timeout_seconds=request_timeout_seconds(config),
+            election_timeout_seconds=config.election_timeout_ms / 1000,
+            strict_reconfiguration=config.strict_reconfig_check,
+            head_start=config.initial_election_tick_advance,
+            appliers=self._appliers.wanted,
+            downgrade_check_seconds=config.downgrade_check_time_seconds,
+            saved_capabilities=self._saved_capabilities(),
+        )
+
+    def _snapshots(self, node: RaftNode, clustering: Clustering, storage: Storage) -> Snapshots:
+        config, disk = self._config, self.disk
+        return Snapshots(
+            clock=self._host.clock,
             snapshotter=disk.snapshots,
-            wal=wal,
-            run_in_worker=host.run_in_worker,
+            wal=disk.wal,
+            run_in_worker=self._host.run_in_worker,
             applied=lambda: node.applied_index,
-            log_bytes=_entry_bytes(wal),
+            log_bytes=_entry_bytes(disk.wal),
             state=lambda: Snapshot(
-                node.applied_index,
-                node.applied_term,
-                member.clustering.configuration,
-                _membership(disk.cluster),
+                node.applied_index, node.applied_term, clustering.configuration, _membership(disk.cluster)
             ),
-            commit=lambda: committer.flush(mark=True),
+            commit=lambda: storage.committer.flush(mark=True),
             record=node.record_snapshot,
-            purge_images=self._exchange.purge,
-            failed=member.failed,
+            purge_images=storage.exchange.purge,
+            failed=self._failed,
             every=config.snapshot_count if disk.backend.durable else None,
             recorded=disk.snapshot.index,
             wals_max=config.max_wals,
             snapshots_max=config.max_snapshots,
         )
-        self._compaction: AutoCompaction | None = None
+
+    def _controllers(self, state: State, storage: Storage, consensus: Consensus) -> Controllers:
+        config, clock = self._config, self._host.clock
+        intake, clustering = consensus.intake, consensus.clustering
+        election_seconds = config.election_timeout_ms / 1000
+        context = LeaseContext(intake, consensus.applying, clustering, storage.slow_reads, self._failed)
+        alarming = Alarming(
+            clock.seconds,
+            state.identity.id,
+            state.alarms,
+            clustering.capabilities,
+            intake.propose_own,
+            storage.quota,
+            state.pending,
+            config.quota_auto_disarm,
+        )
+        periodic: list[Periodic] = [Clocks(clock, self._host.wall, clustering.peers, clustering.others)]
         retention = Retention(*parse_retention(config.auto_compaction_mode, config.auto_compaction_retention))
         if any(retention):
-            self._compaction = AutoCompaction(
-                clock, retention, lambda: disk.store.revision, member.propose_as_leader
+            periodic.append(
+                AutoCompaction(clock, retention, lambda: state.store.revision, intake.propose_as_leader)
             )
-            closers.append(self._compaction.stop)
-        if config.corrupt_check_time_seconds > 0:
-            member.corruption.every(config.corrupt_check_time_seconds, member.corruption.check)
-        if "CompactHashCheck=true" in config.feature_gates:
-            member.corruption.every(config.compact_hash_check_time_seconds, member.corruption.check_compacted)
-        tokens = self._tokens()
-        closers.append(tokens.stop)
-        identity = Identity(member.auth, tokens, config.client_cert_auth)
-        links = self._call_links(identity)
-        self.has_links = bool(links)
-        self.methods: Mapping[bytes, Method] = methods(
-            member,
-            config.max_txn_ops,
-            WatchOptions(
-                config.max_request_bytes + GRPC_OVERHEAD_BYTES,
-                config.watch_progress_notify_interval_seconds,
-                host.jitter,
+        return Controllers(
+            leases=Leases(
+                clock, self.disk.lessor, context, election_seconds, request_timeout_seconds(config)
             ),
+            alarming=alarming,
+            corruption=self._corruption(storage.hashes, consensus, alarming),
+            streams=Streams(clock, lambda: bool(consensus.node.raft.lead), election_seconds),
+            watching=WatchDriver(clock, state.watches, self._failed),
+            periodic=periodic,
+            failed=self._host.failed,
+        )
+
+    def _corruption(self, hashes: Hashes, consensus: Consensus, alarming: Alarming) -> Corruption:
+        config, clustering = self._config, consensus.clustering
+        corruption = Corruption(
+            self._host.clock,
+            hashes,
+            consensus.intake,
+            clustering.peers,
+            clustering.others,
+            alarming.activate,
+            lambda: self.disk.store.compact_revision,
+        )
+        if config.corrupt_check_time_seconds > 0:
+            corruption.every(config.corrupt_check_time_seconds, corruption.check)
+        if "CompactHashCheck=true" in config.feature_gates:
+            corruption.every(config.compact_hash_check_time_seconds, corruption.check_compacted)
+        return corruption
+
+    def _methods(self, identity: Identity, links: Sequence[ICallLink]) -> Mapping[bytes, Method]:
+        config, host = self._config, self._host
+        fragment_bytes = config.max_request_bytes + GRPC_OVERHEAD_BYTES
+        return methods(
+            self.member,
+            config.max_txn_ops,
+            WatchOptions(fragment_bytes, config.watch_progress_notify_interval_seconds, host.jitter),
             changeable=not isinstance(host.transport, NoPeers),
             identity=identity,
             passwords=Passwords(host.run_in_hasher, config.bcrypt_cost, host.draw),
@@ -324,7 +403,7 @@ class Assembly:
 
         An earlier release knew none.  So a store that it has let grow beyond the default one goes on.
         """
-        config, pending = self._config, self._disk.pending
+        config, pending = self._config, self.disk.pending
         stated = config.quota_backend_bytes or DEFAULT_QUOTA_BYTES
         bytes_max: int | None = stated if stated > 0 else None
         size = pending.size_in_use_bytes()
@@ -336,34 +415,34 @@ class Assembly:
                 quota=stated,
             )
             bytes_max = None
-        capacity = getattr(self._disk.backend.engine, "reduced_map_bytes", None)
+        capacity = getattr(self.disk.backend.engine, "reduced_map_bytes", None)
         if capacity is not None and (bytes_max or capacity) > capacity * 3 // 4:
             # A full memory map stops the member, and even deleting and compacting need free pages.
             stated = bytes_max = capacity * 3 // 4
             self._log.warn("address space is limited; lowering the quota to {quota} bytes", quota=stated)
         return Quota(bytes_max, config.max_request_bytes, pending.size_in_use_bytes, stated)
 
-    def _make_defragmentation(self) -> Defragmentation | None:
-        host, disk = self._host, self._disk
+    def _defragmentation(self, committer: Committer, exchange: Exchange) -> Defragmentation | None:
+        host, disk = self._host, self.disk
         make = host.replacement
         if make is None:
             return None
         return Defragmentation(
             backend=disk.backend,
             pending=disk.pending,
-            committer=self._committer,
+            committer=committer,
             compacted=self.member.compactions.idle,
             replacement=lambda: make(disk.engine_directory),
-            alone=self._exchange.alone,
+            alone=exchange.alone,
             run_in_writer=host.run_in_writer,
             run_in_worker=host.run_in_worker,
             now=host.clock.seconds,
-            failed=self.member.failed,
+            failed=self._failed,
         )
 
     def _batch_limit(self) -> int:
         """The flag's, or the engine's if that is lower."""
-        limit, bounded = self._config.backend_batch_limit, IBoundedBatches(self._disk.backend, None)
+        limit, bounded = self._config.backend_batch_limit, IBoundedBatches(self.disk.backend, None)
         return limit if bounded is None else min(limit, int(bounded.batch_operations_max))
 
     def _tokens(self) -> Tokens:
@@ -384,52 +463,9 @@ class Assembly:
             links.append(UserLimits(per_second, identity, host.clock.seconds))
         return links
 
-    def start(self) -> Deferred[None]:
-        """
-        Start the member.
-
-        Returns:
-            Fires when clients can be served.
-
-        Raises:
-            StoppedError: The member was stopped before that.
-            Exception: The failure that stopped the member before that.
-        """
-        disk, member = self._disk, self.member
-        self._resume_compaction()
-        store = StoreApplier(
-            disk.store,
-            disk.lessor,
-            disk.cluster,
-            disk.auth,
-            disk.alarms,
-            member.header,
-            member.compact_later,
-        )
-        chain = Chain(store, self._links)
-        changed = (
-            disk.alarms.on_changed,
-            disk.auth.on_changed,
-            disk.cluster.on_appliers,
-            member.quota.on_near,
-        )
-        for told in changed:
-            told.append(chain.rebuild)
-        mark = disk.mark
-        started = member.start(
-            self._node, self._committer, self._snapshots, self._exchange, chain, mark.index, mark.term
-        )
-        self._clocks.start()
-        if self._compaction is not None:
-            self._compaction.start()
-        if "InitialCorruptCheck=true" in self._config.feature_gates and mark.index:
-            started.addCallback(lambda _: Deferred.fromCoroutine(member.corruption.check_own()))
-            started.addErrback(self._differs)
-        return started
-
-    def _links(self) -> list[Link]:
+    def _links(self, quota: Quota) -> list[Link]:
         """The links before the store, the outermost first; see `twistedetcd.apply.chain`."""
-        disk, quota = self._disk, self.member.quota
+        disk = self.disk
         links: list[Link] = []
         if disk.alarms.is_active(CORRUPT):
             links.append(CorruptApplier)
@@ -448,45 +484,26 @@ class Assembly:
             raise StoppedError
         failure.raiseException()
 
-    def _resume_compaction(self) -> None:
-        store = self._disk.store
-        unfinished = store.unfinished_compaction
-        if unfinished is not None:
-            self.member.compact_later(unfinished, store.resume_compaction(unfinished))
 
-    def _replaced(self, put_in_place: Callable[[], tuple[int, int]]) -> None:
-        self.member.replace_store(put_in_place)
-        self._resume_compaction()
+class _RaftPeers:
+    """Adapts three components to `twistedetcd.server.raftnode.Peers`."""
 
-    # What raft's driver needs of the other members; see `twistedetcd.server.raftnode.Peers`.
+    def __init__(self, peers: Peers, exchange: Exchange, applying: Applying) -> None:
+        self._peers, self._exchange, self._applying = peers, exchange, applying
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Send messages to the other members."""
-        self.member.clustering.peers.send(messages)
+        self._peers.send(messages)
 
     @property
     def shipping(self) -> bool:
-        """Whether a snapshot is being sent to another member, or has just arrived there."""
-        return self.member.clustering.peers.shipping
+        return self._peers.shipping
 
     def take_in(self, snapshot: Snapshot) -> Deferred[None]:
-        """Write a snapshot of another member to the disk."""
         return self._exchange.keep(snapshot)
 
     def install(self, snapshot: Snapshot) -> Deferred[None]:
-        """Replace the stores by that snapshot's."""
-        return self.member.install(snapshot)
-
-    def not_proposed(self, proposals: Sequence[bytes]) -> None:
-        """Fail proposals of a leader that leads no more."""
-        self.member.waits.refuse(proposals, NotPrimaryError())
-
-    def forwarded(self, proposals: Sequence[bytes]) -> None:
-        """Note proposals that are on their way to the leader."""
-        self.member.waits.forward(proposals)
-
-    def _receiver_failed(self) -> None:
-        self._log.failure("A watcher failed when told of changes")
+        self._applying.hold()
+        return self._exchange.install(snapshot)
 
 
 def _entry_bytes(wal: IWAL) -> Callable[[], int]:

@@ -75,9 +75,11 @@ def _raft(member: EtcdServer) -> Iterator[Metric]:
     )
     yield gauge("etcd_server_proposals_committed_total", "The last index committed.", raft.hard_state.commit)
     yield gauge("etcd_server_proposals_applied_total", "The last index applied.", member.applied_index)
-    yield gauge("etcd_server_proposals_pending", "Requests on their way.", member.pending_requests)
+    yield gauge("etcd_server_proposals_pending", "Requests on their way.", len(member.intake.proposals))
     yield counter(
-        "etcd_server_proposals_failed_total", "Requests not carried out in time.", member.waits.failed
+        "etcd_server_proposals_failed_total",
+        "Requests not carried out in time.",
+        member.intake.proposals.failed,
     )
     yield counter("etcd_server_read_indexes_failed_total", "Reads not confirmed in time.", node.reads.failed)
     yield counter("etcd_server_slow_read_indexes_total", "Late confirmations.", node.reads.asked_again)

@@ -9,8 +9,9 @@ from twisted.python.failure import Failure
 
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import BackendError, MemberError, MemberRemovedError, StoppedError
-from twistedetcd.startup.assembly import Assembly, Host
+from twistedetcd.startup.assembly import Assembly
 from twistedetcd.startup.founding import Entrance
+from twistedetcd.startup.host import Host
 from twistedetcd.testing.clock import MachineClock
 from twistedetcd.testing.simulation.applications import WallReactor, steady_timers
 from twistedetcd.testing.simulation.journal import JournalBackend
