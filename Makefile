@@ -72,14 +72,14 @@ test-reactors: $(VENV)/dev.stamp
 check: $(VENV)/dev.stamp
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(BIN)/mypy -p twistedetcd
+	$(BIN)/mypy -p twistedetcd -p benchmarks
 	$(BIN)/lint-imports
 
 bench: $(VENV)/dev.stamp tools
-	$(BIN)/python -m twistedetcd.testing.bench $(ARGS)
+	$(BIN)/python -m benchmarks $(ARGS)
 
 bench-raft: $(VENV)/dev.stamp
-	$(BIN)/python -m twistedetcd.testing.bench.raft $(ARGS)
+	$(BIN)/python -m benchmarks.raft $(ARGS)
 
 fuzz: $(VENV)/dev.stamp
 	$(BIN)/python -m twistedetcd.testing.fuzz --seconds $(SECONDS) $(ARGS)

@@ -24,8 +24,8 @@ from twistedetcd.raft.errors import ConfChangeError
 from twistedetcd.raft.types import Entry, EntryType
 from twistedetcd.schema import KEY
 from twistedetcd.testing.encodings import NUMBERS, SIZES, arbitrary, unusual, variants
-from twistedetcd.varint import varint
-from twistedetcd.work import finish
+from twistedetcd.util.varint import varint
+from twistedetcd.util.work import finish
 
 KEY_SIZES = (0, 1, 127, 128)
 

@@ -57,13 +57,13 @@ from twistedetcd.pb.rpc_pb2 import (
     RangeRequest,
     RangeResponse,
 )
-from twistedetcd.protocols.handlers import unary
-from twistedetcd.protocols.handshakes import SecureFactory
+from twistedetcd.protocols.grpc.handlers import unary
+from twistedetcd.protocols.tls.handshakes import SecureFactory
 from twistedetcd.protocols.yielding import GivingWay
 from twistedetcd.schema import LEASE
 from twistedetcd.service import EtcdService
 from twistedetcd.startup import clientports, disk
-from twistedetcd.startup.engines import Replacement, open_backend
+from twistedetcd.startup.backend_selection import Replacement, open_backend
 from twistedetcd.wal.opening import LogOptions
 
 reactor: Any = global_reactor

@@ -23,12 +23,12 @@ from twisted.plugin import getPlugins
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.test_notify import Manager
+from tests.cli.test_notify import Manager
 from twistedetcd import tap
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.interfaces import IBackendFactory
 from twistedetcd.tap import MemberProcess, Options, keep_compiled, keep_memory, keep_time, makeService
-from twistedetcd.telling import MESSAGE
+from twistedetcd.util.log_events import MESSAGE
 
 
 class MemoryTests(SynchronousTestCase):

@@ -1,3 +1,9 @@
 """An etcd v3.6-compatible server on Twisted: Raft-replicated, MVCC, gRPC."""
 
-__version__ = "0.1.0"
+import sys
+
+from twistedetcd._moved import AliasFinder
+
+__version__ = "0.2.0"
+
+sys.meta_path.insert(0, AliasFinder())

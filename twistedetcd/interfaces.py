@@ -7,10 +7,12 @@ All implementations of an interface must pass the same tests.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, TypeVar
 
 from zope.interface import Attribute, Interface
+
+from twistedetcd.util.work import Work as Work
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -33,12 +35,6 @@ The order of keys within a bucket is not significant.
 """
 
 T = TypeVar("T")
-Work: TypeAlias = Generator[None, None, T]
-"""
-A long-running task written as a generator, whose return value is the task's result.
-
-Each ``next()`` runs one step, short enough for a reactor iteration.  Close the generator to cancel the task.
-"""
 
 
 class IReadTransaction(Interface):
@@ -582,7 +578,8 @@ class ICallLink(Interface):
 
     It runs only on the member that received the RPC, so it may use clocks, files and local limits, and it
     sees requests that never reach the raft log.  Rules that must hold on every member belong in an
-    `IApplier`.  See `twistedetcd.api.audit` and `twistedetcd.api.limits` for examples.
+    `IApplier`.  See `twistedetcd.api.interceptors.audit` and `twistedetcd.api.interceptors.rate_limit` for
+    examples.
     """
 
     def around(path: str, served: Any) -> Any:
@@ -591,7 +588,7 @@ class ICallLink(Interface):
 
         Args:
             path: The gRPC method path, such as ``/etcdserverpb.KV/Put``.
-            served: The `twistedetcd.protocols.grpc.Method` to wrap.
+            served: The `twistedetcd.protocols.grpc.server.Method` to wrap.
 
         Returns:
             The method to serve instead, or ``served`` itself to leave it unintercepted.
@@ -1311,8 +1308,8 @@ class IPeerObservatory(Interface):
 class ILogObservatory(Interface):
     """A WAL that exposes metrics, accumulated since it was opened."""
 
-    write_seconds = Attribute("A `twistedetcd.statistics.Histogram` of write latency.")
-    sync_seconds = Attribute("A `twistedetcd.statistics.Histogram` of fsync latency.")
+    write_seconds = Attribute("A `twistedetcd.util.statistics.Histogram` of write latency.")
+    sync_seconds = Attribute("A `twistedetcd.util.statistics.Histogram` of fsync latency.")
     written_bytes = Attribute("Total number of bytes written.")
 
 
@@ -1330,7 +1327,7 @@ class IStoreObservatory(Interface):
 class ILeaseObservatory(Interface):
     """A lessor that exposes lease metrics, accumulated since startup."""
 
-    ttls = Attribute("A `twistedetcd.statistics.Histogram` of the TTLs that were granted.")
+    ttls = Attribute("A `twistedetcd.util.statistics.Histogram` of the TTLs that were granted.")
     renewed = Attribute("Number of lease renewals processed by this member.")
 
 

@@ -33,9 +33,9 @@ from twisted.web.resource import IResource
 
 from twistedetcd import __version__
 from twistedetcd.api.channel import InProcessChannel
-from twistedetcd.api.http import peer_site
-from twistedetcd.api.identity import Identity
+from twistedetcd.api.http.routes import peer_site
 from twistedetcd.api.metrics.durations import CallTimes
+from twistedetcd.api.security.identity import Identity
 from twistedetcd.auth.store import ROOT
 from twistedetcd.client.client import EtcdClient
 from twistedetcd.config import ETCD_VERSION, Config
@@ -45,24 +45,24 @@ from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import ICallLink, IHTTPCarrier, IPeerTransport, RunInThread
 from twistedetcd.peers.choice import OnOtherClock, open_transport
 from twistedetcd.peers.tcp import TCPNetwork
-from twistedetcd.protocols.calls import Method
-from twistedetcd.protocols.pages import Pages
+from twistedetcd.protocols.grpc.calls import Method
+from twistedetcd.protocols.http1.client import HTTPClient
 from twistedetcd.protocols.yielding import GivingWay
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.sockets.discovery import discover, system_resolver
 from twistedetcd.sockets.security import make_certificates
 from twistedetcd.startup.advertising import default_host, with_address
 from twistedetcd.startup.assembly import Assembly, request_timeout_seconds
+from twistedetcd.startup.backend_selection import Replacement, open_backend, remove_others
 from twistedetcd.startup.clientports import ClientPorts, connections_max
-from twistedetcd.startup.discovery import discover, system_resolver
 from twistedetcd.startup.disk import in_use, log_options
-from twistedetcd.startup.engines import Replacement, open_backend, remove_others
-from twistedetcd.startup.founding import Entrance
 from twistedetcd.startup.freeports import with_free_ports
 from twistedetcd.startup.host import Host
+from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.startup.joining import enter, must_ask
 from twistedetcd.startup.registry import register, registry_dialer
-from twistedetcd.steady import steady
-from twistedetcd.telling import tell
+from twistedetcd.util.log_events import log_event
+from twistedetcd.util.monotonic import steady
 
 IN_USE_POLL_SECONDS = 0.1  # how often to look whether another process still has the data
 MEGABYTE = 1 << 20
@@ -112,7 +112,7 @@ class EtcdService(MultiService):
         reactor: Any = None,
         on_fatal: Callable[[Failure], None] | None = None,
         transport: Callable[[], IPeerTransport] | None = None,
-        joined: Entrance | None = None,
+        joined: JoinInfo | None = None,
         resolver: IResolver | None = None,
         call_links: Sequence[Callable[[EtcdServer, Identity], ICallLink]] = (),
         methods: Mapping[bytes, Method] = MappingProxyType({}),
@@ -230,7 +230,7 @@ class EtcdService(MultiService):
             self._fatal(Failure())
             self.ready.errback()
 
-    async def _enter(self) -> Entrance | None:
+    async def _enter(self) -> JoinInfo | None:
         """Ask the machine, DNS and the other members for what must be known before anything is opened."""
         self._config = with_address(self._config, default_host)
         try:
@@ -243,17 +243,17 @@ class EtcdService(MultiService):
                 self.on_waiting("discovery")
                 dial = registry_dialer(self._config, self._reactor).connect
                 self._config = await register(self._config, dial, self._reactor)
-            pages = Pages(self._reactor, TCPNetwork(self._config, self._reactor).endpoint)
+            pages = HTTPClient(self._reactor, TCPNetwork(self._config, self._reactor).endpoint)
             return await enter(self._config, pages.get, self._reactor)
         finally:
             if self._entering is not None and not self.running:
                 raise StoppedError  # and not what it looks like: that nobody has answered
 
-    def _entered(self, entrance: Entrance | None) -> Deferred[None]:
+    def _entered(self, entrance: JoinInfo | None) -> Deferred[None]:
         self._entering = None
         return self._open(entrance)
 
-    def _open(self, entrance: Entrance | None) -> Deferred[None]:
+    def _open(self, entrance: JoinInfo | None) -> Deferred[None]:
         started = self._try(entrance)
         if isinstance(started, Deferred):
             return started
@@ -262,7 +262,7 @@ class EtcdService(MultiService):
         self._entering = Deferred.fromCoroutine(self._take_over(entrance))
         return self._entering
 
-    async def _take_over(self, entrance: Entrance | None) -> None:
+    async def _take_over(self, entrance: JoinInfo | None) -> None:
         """Try again until nobody else has the data."""
         started: Deferred[None] | MemberError | None = None
         while not isinstance(started, Deferred):
@@ -271,7 +271,7 @@ class EtcdService(MultiService):
         self._entering = None
         await started
 
-    def _try(self, entrance: Entrance | None) -> Deferred[None] | MemberError:
+    def _try(self, entrance: JoinInfo | None) -> Deferred[None] | MemberError:
         """Open everything, and return when clients can be served; or the refusal, if the data is in use."""
         try:
             return self._start(entrance)
@@ -284,7 +284,7 @@ class EtcdService(MultiService):
                 raise MemberError(str(error)) from error
             raise
 
-    def _start(self, entrance: Entrance | None) -> Deferred[None]:
+    def _start(self, entrance: JoinInfo | None) -> Deferred[None]:
         self._config, self._kept_ports = with_free_ports(self._config)
         self._closers += [one.close for one in self._kept_ports]
         config, clock = self._config, self._reactor
@@ -318,7 +318,7 @@ class EtcdService(MultiService):
             run_in_hasher=self._thread_pool("hasher", HASHERS),
             audit=self._audit_log(),
             call_links=[*(partial(_same, one) for one in (*self._trace(), *measured)), *self._call_links],
-            lone_polls=LONE_POLLS,
+            busy_polls=LONE_POLLS,
             give_way=GivingWay(),
         )
         assembly = Assembly(config, host, self._closers)
@@ -353,8 +353,8 @@ class EtcdService(MultiService):
         if not config.enable_distributed_tracing:
             return []
         try:
-            from twistedetcd.api.spans import Collector, SpanQueue
-            from twistedetcd.api.tracing import Tracing, tracer_of
+            from twistedetcd.api.interceptors.spans import Collector, SpanQueue
+            from twistedetcd.api.interceptors.tracing import Tracing, tracer_of
         except ModuleNotFoundError as error:
             what = "--enable-distributed-tracing needs OpenTelemetry: pip install 'twistedetcd[tracing]'"
             raise MemberError(what) from error
@@ -395,7 +395,7 @@ class EtcdService(MultiService):
     def _say(self, words: str, **details: str) -> None:
         """Log a step of the member's life, with what tells which member it is."""
         config = self._config
-        tell(
+        log_event(
             self._log.info,
             words,
             **details,

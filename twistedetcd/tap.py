@@ -33,17 +33,18 @@ from twisted.python.failure import Failure
 from twisted.python.logfile import LogFile as TwistdLogFile
 from twisted.python.usage import Options as TwistedOptions
 
-from twistedetcd import aliases, gateway
+from twistedetcd.cli import aliases
+from twistedetcd.cli import tcp_proxy as gateway
+from twistedetcd.cli.daemon import StartupStatus
+from twistedetcd.cli.logs import observer
+from twistedetcd.cli.notify import Notifier
+from twistedetcd.cli.tcp_proxy import GatewayConfig, GatewayService, parse_gateway
 from twistedetcd.config import Answered, Config, parse
-from twistedetcd.daemon import StartupStatus
 from twistedetcd.errors import ConfigError, MemberError, MemberRemovedError, UsageError
-from twistedetcd.gateway import GatewayConfig, GatewayService, parse_gateway
-from twistedetcd.logfiles import LogFile, parse_rotation
-from twistedetcd.logs import observer
-from twistedetcd.notify import Notifier
 from twistedetcd.service import EtcdService
 from twistedetcd.sockets.listening import check_available
-from twistedetcd.telling import tell
+from twistedetcd.util.log_events import log_event
+from twistedetcd.util.logfiles import LogFile, parse_rotation
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # malloc.h
 _MAPPED_BYTES_MIN = 8 * 1024 * 1024  # larger allocations do go back to the kernel when they are freed
@@ -257,7 +258,7 @@ class MemberProcess(OwnProcess):
 
     def startService(self) -> None:
         if self._config.config_file:
-            tell(_log.info, _LOADED, path=self._config.config_file)
+            log_event(_log.info, _LOADED, path=self._config.config_file)
         for warning in self._config.warnings:
             _log.warn("{reason}", reason=warning)  # "warning" means something else to Twisted
         try:
@@ -338,7 +339,7 @@ def _tell_signal() -> None:
     number = getattr(reactor, "_exitSignal", None)  # as twistd's own runner finds it
     if number is not None:
         name = str(signal.strsignal(number)).lower()
-        tell(_log.info, "received signal; shutting down", signal=name)
+        log_event(_log.info, "received signal; shutting down", signal=name)
 
 
 def stop_once() -> None:

@@ -25,7 +25,7 @@ from twistedetcd.raft.types import (
     MessageType,
     Snapshot,
 )
-from twistedetcd.varint import LOW, LOW_PARTS, SMALL, SMALL_VARINTS, UINT64_BITS, varint
+from twistedetcd.util.varint import LOW, LOW_PARTS, SMALL, SMALL_VARINTS, UINT64_BITS, varint
 
 M = TypeVar("M", bound=protobuf.Message)
 

@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from twistedetcd.protocols.grpc import Call, Code
-from twistedetcd.protocols.handlers import StatusError, streaming, unary
+from twistedetcd.protocols.grpc.handlers import StatusError, streaming, unary
 from twistedetcd.protocols.port import ClientPortFactory
 from twistedetcd.protocols.turn import Turn
 

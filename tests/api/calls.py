@@ -11,9 +11,9 @@ from tests.server.harness import Running
 from twistedetcd.api.calls import terms
 from twistedetcd.api.methods import methods
 from twistedetcd.errors import Code
-from twistedetcd.protocols.calls import message_prefix
-from twistedetcd.protocols.framing import SendQueue
-from twistedetcd.protocols.grpc import Request
+from twistedetcd.protocols.grpc.calls import message_prefix
+from twistedetcd.protocols.grpc.server import Request
+from twistedetcd.protocols.http2.framing import SendQueue
 
 Response = TypeVar("Response")
 
@@ -26,7 +26,7 @@ class FakeConnection:
 
 
 class FakeCall:
-    """A `twistedetcd.protocols.grpc.Call` that keeps its end."""
+    """A `twistedetcd.protocols.grpc.server.Call` that keeps its end."""
 
     done = False  # the client is there
     on_cancelled: Callable[[], None] | None = None

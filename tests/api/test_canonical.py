@@ -15,10 +15,10 @@ from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest
 from twistedetcd.pb.services import METHODS
 from twistedetcd.raft.types import Entry
-from twistedetcd.server import times
-from twistedetcd.server.proposal_check import checked_proposal
+from twistedetcd.server import request_latency
+from twistedetcd.server.consensus.proposal_check import checked_proposal
 from twistedetcd.testing.encodings import arbitrary, padded, unusual
-from twistedetcd.varint import varint
+from twistedetcd.util.varint import varint
 
 TRUNCATED = pb.PutRequest(key=b"k", value=b"v" * 20_000).SerializeToString()[:-1]
 FIRST_ID = 1 << 48
@@ -56,7 +56,7 @@ class CanonicalTests(APICase):
                     self.assertEqual(header + parsed.SerializeToString(), entry.data, path)
                     logged.add(kinds.decode(entry.data).kind)
         internal = {kinds.LEASE_CHECKPOINT, kinds.APPLIERS_SET, kinds.AUTHENTICATE, kinds.DOWNGRADE_INFO_SET}
-        self.assertEqual(set(), kinds.CARRIED_OUT - logged - internal)
+        self.assertEqual(set(), kinds.SUPPORTED_KINDS - logged - internal)
 
     def test_truncated_put(self):
         """A put that lacks its last byte is rejected."""
@@ -84,7 +84,7 @@ class CanonicalTests(APICase):
             def entry(kind, raw, caller=caller):
                 return Entry(0, 0, kinds.Encoder(FIRST_ID).encode(kind, raw, caller))
 
-            for kind in sorted(kinds.CARRIED_OUT) * 10:
+            for kind in sorted(kinds.SUPPORTED_KINDS) * 10:
                 descriptor = InternalRaftRequest.DESCRIPTOR.fields_by_name[kind].message_type
                 request = arbitrary(random, GetMessageClass(descriptor))
                 checked = checked_proposal(entry(kind, unusual(random, request)), Roster())
@@ -113,8 +113,8 @@ class CanonicalTests(APICase):
 
         failing = Client()
         failing.reply = failing.fail = broken
-        self.patch(times, "in_short", broken)
-        self.patch(times.ApplyTimes, "_histogram", broken)
+        self.patch(request_latency, "in_short", broken)
+        self.patch(request_latency.ApplyTimes, "_histogram", broken)
         self.member.late.late_seconds = -1
         self.running.put(b"a", client=failing)
         self.running.propose(kinds.PUT, pb.PutRequest(key=b"b", lease=5), failing)

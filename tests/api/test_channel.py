@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.api.channel import InProcessChannel
 from twistedetcd.interfaces import IChannel
-from twistedetcd.protocols.calls import Method
+from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.testing.channel import ChannelKit
 
 

@@ -9,7 +9,7 @@ from math import inf
 from prometheus_client.parser import text_string_to_metric_families
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.api.test_http import HTTPCase
+from tests.api.http.test_routes import HTTPCase
 from tests.server.harness import Running
 from twistedetcd.api.metrics import Metrics
 from twistedetcd.api.metrics.calls import label
@@ -17,8 +17,8 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code
 from twistedetcd.interfaces import PeerStatistics
 from twistedetcd.pb import rpc_pb2
-from twistedetcd.protocols.counting import CallCounters
-from twistedetcd.protocols.grpc import Request
+from twistedetcd.protocols.grpc.counting import CallCounters
+from twistedetcd.protocols.grpc.server import Request
 
 
 def samples(text: bytes) -> dict[str, float]:

@@ -12,10 +12,10 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.api.calls import FakeCall, FakeStream
 from tests.api.recording import BAD_TOKEN, SECRET, Step, shown, steps
 from tests.server.harness import Running
-from twistedetcd.api.identity import Identity, Tokens
 from twistedetcd.api.methods import methods
-from twistedetcd.api.passwords import Passwords
-from twistedetcd.api.tokens import SignedTokens, SimpleTokens
+from twistedetcd.api.security.identity import Identity, Tokens
+from twistedetcd.api.security.passwords import Passwords
+from twistedetcd.api.security.tokens import SignedTokens, SimpleTokens
 from twistedetcd.config.tokens import SignedTokenOptions
 from twistedetcd.pb.rpc_pb2 import AuthenticateResponse
 from twistedetcd.pb.services import METHODS

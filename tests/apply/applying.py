@@ -35,7 +35,7 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnResponse,
 )
 from twistedetcd.raft.types import Entry
-from twistedetcd.work import finish
+from twistedetcd.util.work import finish
 
 CLUSTER_ID, MEMBER_ID, TERM = 0xCDF818194E3A8C32, 0x8E9E05C52164694D, 3
 ENTRY = Entry(TERM, 10)

@@ -20,7 +20,7 @@ from twistedetcd.mvcc.revision import parse
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import LeaseRevokeRequest, PutRequest, TxnRequest
 from twistedetcd.schema import LEASE
-from twistedetcd.work import SLICE_KEYS, finish
+from twistedetcd.util.work import SLICE_KEYS, finish
 
 A, B, MISSING = 10, 11, 12
 

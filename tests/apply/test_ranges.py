@@ -17,7 +17,7 @@ from twistedetcd.errors import CompactedError, FutureRevisionError
 from twistedetcd.mvcc import scan as scanning
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import RangeRequest, RangeResponse
-from twistedetcd.work import Pace, finish
+from twistedetcd.util.work import Pace, finish
 
 NONE, ASCEND, DESCEND = RangeRequest.NONE, RangeRequest.ASCEND, RangeRequest.DESCEND
 TARGETS = {

@@ -32,7 +32,7 @@ class KindTests(SynchronousTestCase):
 
     def test_known(self) -> None:
         """Members look there before an entry of another one gets into the log."""
-        self.assertEqual(kinds.CARRIED_OUT, set(Applying().applier._handlers))
+        self.assertEqual(kinds.SUPPORTED_KINDS, set(Applying().applier._handlers))
 
 
 class StoreCase(SynchronousTestCase):

@@ -17,7 +17,7 @@ from twistedetcd.errors import (
     LeaseNotFoundError,
 )
 from twistedetcd.pb.rpc_pb2 import Compare, RequestOp, TxnRequest
-from twistedetcd.work import Pace, finish
+from twistedetcd.util.work import Pace, finish
 
 EQUAL, GREATER, LESS, NOT_EQUAL = Compare.EQUAL, Compare.GREATER, Compare.LESS, Compare.NOT_EQUAL
 RESULTS = (EQUAL, GREATER, LESS, NOT_EQUAL)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.auth.rights import Access
+from twistedetcd.auth.permissions import Access
 from twistedetcd.auth.store import NAME_BYTES_MAX, NOBODY, AuthStore, Caller
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import (

@@ -13,7 +13,7 @@ from twistedetcd.client.channel import NetworkChannel
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest
 from twistedetcd.pb.services import METHODS
-from twistedetcd.protocols.calls import Call, Method
+from twistedetcd.protocols.grpc.calls import Call, Method
 from twistedetcd.testing.channel import PUT
 
 AUTHENTICATE, MEMBER_LIST = "/etcdserverpb.Auth/Authenticate", "/etcdserverpb.Cluster/MemberList"

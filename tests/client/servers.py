@@ -12,9 +12,9 @@ from twisted.protocols.tls import TLSMemoryBIOFactory
 
 from twistedetcd.client.channel import NetworkChannel
 from twistedetcd.client.dialing import Dialer, Target
-from twistedetcd.protocols.calls import Method
+from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.port import ClientPortFactory
-from twistedetcd.protocols.tls import ServerTLS, TLSOptions
+from twistedetcd.protocols.tls.contexts import ServerTLS, TLSOptions
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.testing.clock import SimulatedClock
 from twistedetcd.testing.memorynet import MemoryEndpoint, MemoryNetwork

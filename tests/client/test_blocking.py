@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd.client import blocking
 from twistedetcd.client.blocking import Client
 from twistedetcd.client.inbox import CallError, ServerFaultError
-from twistedetcd.protocols.framing import (
+from twistedetcd.protocols.http2.framing import (
     DATA,
     END_HEADERS,
     END_STREAM,
@@ -18,7 +18,7 @@ from twistedetcd.protocols.framing import (
     WINDOW_UPDATE,
     frame,
 )
-from twistedetcd.protocols.hpack import encode
+from twistedetcd.protocols.http2.hpack import encode
 
 HEAD = frame(HEADERS, END_HEADERS, 1, encode([(b":status", b"200")]))
 

@@ -24,7 +24,7 @@ from twistedetcd.errors import (
 )
 from twistedetcd.interfaces import IChannel
 from twistedetcd.pb.rpc_pb2 import MemberListResponse, PutRequest
-from twistedetcd.protocols.calls import Call, Method
+from twistedetcd.protocols.grpc.calls import Call, Method
 from twistedetcd.testing.channel import PUT, RANGE, ChannelKit
 
 

@@ -9,7 +9,7 @@ from twistedetcd.client import channel
 from twistedetcd.client.retry import UnansweredError, UnsentError
 from twistedetcd.errors import Code, NoLeaderError, NotSupportedForLearnerError
 from twistedetcd.pb.rpc_pb2 import AuthenticateResponse, WatchRequest, WatchResponse
-from twistedetcd.protocols.calls import Call, Method
+from twistedetcd.protocols.grpc.calls import Call, Method
 from twistedetcd.testing.channel import WATCH
 
 

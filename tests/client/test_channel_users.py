@@ -22,8 +22,8 @@ from twistedetcd.errors import (
 )
 from twistedetcd.pb.rpc_pb2 import AuthenticateResponse
 from twistedetcd.pb.services import METHODS
-from twistedetcd.protocols.calls import Call
-from twistedetcd.protocols.tls import TLSOptions
+from twistedetcd.protocols.grpc.calls import Call
+from twistedetcd.protocols.tls.contexts import TLSOptions
 from twistedetcd.testing.channel import PUT
 
 

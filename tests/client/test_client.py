@@ -41,7 +41,7 @@ from twistedetcd.pb.rpc_pb2 import (
     WatchCreateRequest,
     WatchResponse,
 )
-from twistedetcd.steady import since_boot
+from twistedetcd.util.monotonic import since_boot
 
 T = TypeVar("T")
 LEASE_REVOKE = "/etcdserverpb.Lease/LeaseRevoke"

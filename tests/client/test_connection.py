@@ -17,7 +17,7 @@ from twistedetcd.client.connection import PING_SECONDS_MIN, Connection
 from twistedetcd.client.retry import UnansweredError, UnsentError
 from twistedetcd.errors import Code, EmptyKeyError, EtcdError
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest, RangeResponse, WatchRequest, WatchResponse
-from twistedetcd.protocols.framing import (
+from twistedetcd.protocols.http2.framing import (
     ACK,
     CONTROL_REPLIES_MAX,
     DATA,
@@ -33,7 +33,7 @@ from twistedetcd.protocols.framing import (
     WINDOW_UPDATE,
     frame,
 )
-from twistedetcd.protocols.keepalive import KeepalivePolicy
+from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 
 RANGE, PUT, WATCH = "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"
 SILENCE_SECONDS = 6.0

@@ -10,15 +10,15 @@ from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.peers.test_names import Reactor, getaddrinfo
 from tests.protocols.client import settings
+from tests.sockets.test_resolver import Reactor, getaddrinfo
 from twistedetcd.client import dialing
 from twistedetcd.client.connection import Connection
 from twistedetcd.client.dialing import Dialer, Target, parse_any_endpoint, parse_endpoint
 from twistedetcd.client.retry import UnsentError
-from twistedetcd.peers.names import Names
-from twistedetcd.protocols.framing import PREFACE
-from twistedetcd.protocols.tls import TLSFileError, TLSOptions
+from twistedetcd.protocols.http2.framing import PREFACE
+from twistedetcd.protocols.tls.contexts import TLSFileError, TLSOptions
+from twistedetcd.sockets.resolver import HostResolver
 
 HANDSHAKE = b"\x16"  # the first byte of TLS
 ANY = TLSOptions(cert_file="", key_file="", protocols=(b"h2",))
@@ -57,7 +57,7 @@ class DialerTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.reactor: Any = Reactor()
-        self.patch(dialing, "Names", lambda reactor: Names(reactor, getaddrinfo, lambda work: work()))
+        self.patch(dialing, "Names", lambda reactor: HostResolver(reactor, getaddrinfo, lambda work: work()))
 
     def dial(self, target: Target, tls: TLSOptions | None = None) -> Deferred[Connection]:
         return Deferred.fromCoroutine(Dialer(self.reactor, tls, dial_seconds=2.0).connect(target))

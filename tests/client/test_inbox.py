@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.client.inbox import Answer, Inbox, ServerFaultError, request_frames, request_headers
-from twistedetcd.protocols.framing import (
+from twistedetcd.protocols.http2.framing import (
     ACK,
     DATA,
     END_HEADERS,
@@ -19,8 +19,8 @@ from twistedetcd.protocols.framing import (
     WINDOW_UPDATE,
     frame,
 )
-from twistedetcd.protocols.hpack import encode
-from twistedetcd.protocols.http2 import ServerConnection
+from twistedetcd.protocols.http2.hpack import encode
+from twistedetcd.protocols.http2.server import ServerConnection
 
 
 class InboxTests(SynchronousTestCase):

@@ -23,7 +23,7 @@ from twistedetcd.raft.types import (
     Snapshot,
 )
 from twistedetcd.startup.disk import Disk, must_join
-from twistedetcd.startup.founding import Entrance, found
+from twistedetcd.startup.initial_cluster import JoinInfo, initial_cluster_of
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import LogOptions
@@ -38,7 +38,7 @@ def config(*flags: str, cluster: str = THREE) -> Config:
     return parse([*ours, f"--initial-cluster={cluster}", *flags], {}, lambda path: b"")
 
 
-FOUNDING = found(config())
+FOUNDING = initial_cluster_of(config())
 M1, M2, M3 = (FOUNDING.ourselves, *(member for member in FOUNDING.members if member.name != "m1"))
 LEARNER = Member(0x44, ("http://d:1",), is_learner=True)
 
@@ -53,7 +53,7 @@ def change(term: int, index: int, kind: ConfChangeType, member: Member) -> Entry
 class Life:
     """One start of a member, which applies what its raft hands out; no clients, no peers."""
 
-    def __init__(self, files: SimulatedFiles, config: Config, joined: Entrance | None = None) -> None:
+    def __init__(self, files: SimulatedFiles, config: Config, joined: JoinInfo | None = None) -> None:
         self.closers: list[Callable[[], object]] = []
         try:
             self.disk = Disk(
@@ -122,7 +122,7 @@ class EntranceCase(SynchronousTestCase):
     def setUp(self) -> None:
         self.files = SimulatedFiles(Random(1))
 
-    def life(self, *flags: str, joined: Entrance | None = None, cluster: str = THREE) -> Life:
+    def life(self, *flags: str, joined: JoinInfo | None = None, cluster: str = THREE) -> Life:
         """Start, until the test is over."""
         life = Life(self.files, config(*flags, cluster=cluster), joined)
         self.addCleanup(life.close)
@@ -175,7 +175,7 @@ class FounderTests(EntranceCase):
 class JoinTests(EntranceCase):
     """A member that joins."""
 
-    entrance = Entrance(LEARNER, tuple(sorted([LEARNER, M2])), 0x99)
+    entrance = JoinInfo(LEARNER, tuple(sorted([LEARNER, M2])), 0x99)
 
     def test_must_join(self) -> None:
         """Only a new member needs to be told whom it joins."""
@@ -221,7 +221,7 @@ class ForceTests(EntranceCase):
     remove, learn = ConfChangeType.REMOVE_NODE, ConfChangeType.ADD_LEARNER_NODE
     running: Life | None = None
 
-    def last(self, *flags: str, joined: Entrance | None = None) -> Life:
+    def last(self, *flags: str, joined: JoinInfo | None = None) -> Life:
         """Stop what runs, and start again."""
         if self.running is not None:
             self.running.close()
@@ -273,7 +273,7 @@ class ForceTests(EntranceCase):
         existing = "--initial-cluster-state=existing"
         ours = M1._replace(is_learner=True)
         log = [change(1, 1, ConfChangeType.ADD_NODE, M2), change(2, 2, self.learn, ours)]
-        life = self.last(existing, joined=Entrance(ours, tuple(sorted([ours, M2])), 0x99))
+        life = self.last(existing, joined=JoinInfo(ours, tuple(sorted([ours, M2])), 0x99))
         life.log(HardState(2, 0, 2), log).work()
         self.assert_alone(self.last(existing, "--force-new-cluster"), [M2])
         self.assert_alone(self.last(existing), [M2])

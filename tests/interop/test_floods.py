@@ -22,7 +22,7 @@ from tests.interop.servers import our_server
 from tests.protocols.client import START, data, headers, message, request, reset, window
 from tests.protocols.client import settings as setting
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest
-from twistedetcd.protocols.framing import (
+from twistedetcd.protocols.http2.framing import (
     CONTINUATION,
     DATA,
     END_HEADERS,
@@ -33,7 +33,7 @@ from twistedetcd.protocols.framing import (
     WAITING_BYTES_MAX,
     frame,
 )
-from twistedetcd.protocols.hpack import encode
+from twistedetcd.protocols.http2.hpack import encode
 
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 GROWTH_BYTES_MAX = 64 << 20

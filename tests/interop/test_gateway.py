@@ -11,8 +11,8 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.cli.test_notify import Manager
 from tests.interop.servers import ENVIRONMENT, Server, free_ports, script, wait_until
-from tests.test_notify import Manager
 
 END_SECONDS_MAX = 15.0
 

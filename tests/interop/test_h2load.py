@@ -8,9 +8,9 @@ from pathlib import Path
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from benchmarks.load import parse_h2load
 from tests.interop.servers import our_server
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest
-from twistedetcd.testing.bench.load import parse_h2load
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"

@@ -35,7 +35,7 @@ from twistedetcd.server.bootstrap import AppliedMark
 from twistedetcd.snap.bbolt.reading import ImageFile
 from twistedetcd.snap.bbolt.writing import measure
 from twistedetcd.snap.install import install
-from twistedetcd.work import finish
+from twistedetcd.util.work import finish
 
 KV = "/etcdserverpb.KV/"
 LEASE = "/etcdserverpb.Lease/"

@@ -19,8 +19,8 @@ from twistedetcd.config import parse
 from twistedetcd.errors import Code
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
 from twistedetcd.raft.types import Snapshot
-from twistedetcd.server import peers
-from twistedetcd.server.exchange import Exchange
+from twistedetcd.server.coordination import peers
+from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.service import EtcdService
 from twistedetcd.testing.network import SimulatedNetwork
 from twistedetcd.testing.peers import SimulatedTransport
@@ -125,13 +125,13 @@ class MembersTests(TestCase):
     def installs(self) -> list[str]:
         """Who installs a store of another member, as it happens."""
         names: list[str] = []
-        install = Exchange.install
+        install = SnapshotTransfer.install
 
-        def noted(exchange: Exchange, snapshot: Snapshot) -> Deferred[None]:
+        def noted(exchange: SnapshotTransfer, snapshot: Snapshot) -> Deferred[None]:
             names.extend(name for name, etcd in self.services.items() if etcd.member.exchange is exchange)
             return install(exchange, snapshot)
 
-        self.patch(Exchange, "install", noted)
+        self.patch(SnapshotTransfer, "install", noted)
         return names
 
     @inlineCallbacks

@@ -21,7 +21,10 @@ class ReactorTests(SynchronousTestCase):
         running = {}
         for reactor in REACTORS:
             command = [sys.executable, "-m", "twisted.trial", f"--reactor={reactor}"]
-            command += [f"--temp-directory={Path(self.mktemp()).absolute()}", "tests.protocols.test_grpcio"]
+            command += [
+                f"--temp-directory={Path(self.mktemp()).absolute()}",
+                "tests.protocols.grpc.test_grpcio",
+            ]
             running[reactor] = subprocess.Popen(
                 command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
             )

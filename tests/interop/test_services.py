@@ -16,9 +16,9 @@ from pathlib import Path
 import yaml
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.cli.test_notify import Manager
 from tests.interop.servers import ENVIRONMENT, READY, Server, our_server, script, wait_until
 from tests.interop.test_docs import DOCS
-from tests.test_notify import Manager
 from tests.test_service import config_of
 from twistedetcd.startup.assembly import request_timeout_seconds
 

@@ -28,9 +28,9 @@ from tests.interop.servers import (
     run,
     wait_until,
 )
-from tests.protocols.test_callbacks import hardened
+from tests.protocols.tls.test_callbacks import hardened
 from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse
-from twistedetcd.protocols.certificates import common_name
+from twistedetcd.protocols.tls.certificates import common_name
 
 PUT = "/etcdserverpb.KV/Put"
 COMMAND_SECONDS_MAX = 30.0

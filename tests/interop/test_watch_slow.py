@@ -17,7 +17,7 @@ from twistedetcd.client.inbox import request_headers
 from twistedetcd.pb import rpc_pb2
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
-from twistedetcd.protocols.framing import (
+from twistedetcd.protocols.http2.framing import (
     ACK,
     DATA,
     END_HEADERS,
@@ -29,7 +29,7 @@ from twistedetcd.protocols.framing import (
     frame,
     unpack_header,
 )
-from twistedetcd.protocols.hpack import encode
+from twistedetcd.protocols.http2.hpack import encode
 
 # As many as the tests have time for; a million with WATCH_EVENTS=1000000.
 EVENTS = int(os.environ.get("WATCH_EVENTS", "200000"))

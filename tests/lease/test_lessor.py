@@ -14,7 +14,7 @@ from twistedetcd.lease.ordering import RUN, in_order
 from twistedetcd.mvcc.pending import Pending
 from twistedetcd.pb.lease_pb2 import Lease
 from twistedetcd.schema import LEASE
-from twistedetcd.work import finish
+from twistedetcd.util.work import finish
 
 TTL_MIN = 2
 EXTEND = 1.0

@@ -17,7 +17,7 @@ from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import LeaseExistError, LeaseNotFoundError
 from twistedetcd.lease.lessor import Lessor
 from twistedetcd.mvcc.pending import Pending
-from twistedetcd.work import finish
+from twistedetcd.util.work import finish
 
 TTL_MIN, EXTEND, AGAIN, CHECKPOINT = 2, 1.0, 3.0, 4.0
 ids = st.sampled_from([-1, 1, 2, 3])

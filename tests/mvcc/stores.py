@@ -13,7 +13,7 @@ from twistedetcd.mvcc.pending import Pending
 from twistedetcd.mvcc.store import Store
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.schema import KEY
-from twistedetcd.work import finish
+from twistedetcd.util.work import finish
 
 SLICES_MAX = 10_000
 

@@ -11,7 +11,7 @@ from tests.mvcc.stores import Stack, run
 from twistedetcd.errors import CompactedError, FutureRevisionError
 from twistedetcd.mvcc import hash as hashing_module
 from twistedetcd.mvcc.hash import KeyValueHash
-from twistedetcd.work import finish
+from twistedetcd.util.work import finish
 
 # What upstream finds, hashing at the current revision and then compacting at it.
 AT_CURRENT = """

@@ -13,7 +13,7 @@ from twistedetcd.errors import BackendError
 from twistedetcd.mvcc import index as index_module
 from twistedetcd.mvcc.index import Index
 from twistedetcd.mvcc.revision import TOMBSTONE, main_of, record, record_key
-from twistedetcd.varint import varint
+from twistedetcd.util.varint import varint
 
 
 def put(index: Index, key: bytes, main: int, sub: int = 0) -> tuple[bytes, int]:

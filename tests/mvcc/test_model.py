@@ -25,7 +25,7 @@ from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.errors import CompactedError, EtcdError, FutureRevisionError
 from twistedetcd.interfaces import IBackend
 from twistedetcd.pb.kv_pb2 import KeyValue
-from twistedetcd.work import finish
+from twistedetcd.util.work import finish
 
 KEYS = [b"a", b"ab", b"b", b"c", b"\xff"]
 keys = st.sampled_from(KEYS)

@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.mvcc.revision import main_of, parse, record, record_key
 from twistedetcd.pb.kv_pb2 import KeyValue
-from twistedetcd.varint import varint
+from twistedetcd.util.varint import varint
 
 INT64 = st.integers(0, 2**63 - 1)
 SETTINGS = settings(derandomize=True, deadline=None, database=None, max_examples=150)

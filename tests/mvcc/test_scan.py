@@ -12,7 +12,7 @@ from tests.mvcc.stores import Stack, run
 from twistedetcd.errors import CompactedError, FutureRevisionError
 from twistedetcd.mvcc import pending as overlay
 from twistedetcd.mvcc import scan as scanning
-from twistedetcd.work import SLICE_KEYS, Pace, begin, finish
+from twistedetcd.util.work import SLICE_KEYS, Pace, begin, finish
 
 KEYS = [b"%02d" % number for number in range(12)]
 SEEDS = 150

@@ -12,7 +12,7 @@ from twistedetcd.interfaces import IWatch, IWatchable, IWatchReceiver
 from twistedetcd.mvcc import watch as module
 from twistedetcd.mvcc.events import Batch, Options
 from twistedetcd.mvcc.interest import Watch
-from twistedetcd.work import SLICE_KEYS
+from twistedetcd.util.work import SLICE_KEYS
 
 
 class WatchCase(SynchronousTestCase):

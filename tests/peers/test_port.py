@@ -20,7 +20,7 @@ from twistedetcd.peers.dialing import AGAIN_SECONDS_MAX
 from twistedetcd.peers.frames import HELLO_BYTES_MAX, PROTOCOL, Frames, Hello, Kind, Lane, frame
 from twistedetcd.peers.peer import TWIN_TIMES
 from twistedetcd.peers.port import CONNECTIONS_MAX
-from twistedetcd.peers.questions import ANSWER_BYTES_MAX, QUESTION_BYTES_MAX
+from twistedetcd.peers.rpc import ANSWER_BYTES_MAX, QUESTION_BYTES_MAX
 from twistedetcd.peers.transport import EARLIER_SECONDS, PeerTransport
 from twistedetcd.raft.types import ConfState, Message, MessageType, Snapshot
 from twistedetcd.testing.clock import SimulatedClock

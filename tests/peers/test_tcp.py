@@ -15,7 +15,7 @@ from zope.interface import implementer
 
 from tests.protocols.client import START, Responses
 from tests.protocols.portcase import Case, Plain
-from twistedetcd.protocols.framing import GOAWAY, PING, frame
+from twistedetcd.protocols.http2.framing import GOAWAY, PING, frame
 from twistedetcd.protocols.port import ClientPortProtocol
 from twistedetcd.protocols.tcp import KEEPALIVE_SECONDS
 

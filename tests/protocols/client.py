@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import hpack
 
-from twistedetcd.protocols.framing import (
+from twistedetcd.protocols.http2.framing import (
     CONTINUATION,
     DATA,
     END_HEADERS,
@@ -22,7 +22,7 @@ from twistedetcd.protocols.framing import (
     frame,
     unpack_header,
 )
-from twistedetcd.protocols.hpack import Header, encode
+from twistedetcd.protocols.http2.hpack import Header, encode
 
 START = PREFACE + frame(SETTINGS, 0, 0)
 

@@ -9,7 +9,7 @@ from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocols.client import START, Responses, data, headers, message, request
-from twistedetcd.protocols.grpc import Call, Method
+from twistedetcd.protocols.grpc.server import Call, Method
 from twistedetcd.protocols.port import (
     ClientPortFactory,
 )

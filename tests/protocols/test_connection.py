@@ -10,8 +10,9 @@ from tests.protocols.client import START, data, headers, message, request, windo
 from tests.protocols.client import settings as setting
 from tests.protocols.portcase import STREAM, WAIT, Case, Transport
 from twistedetcd.errors import Code
-from twistedetcd.protocols import connection, grpc, port
-from twistedetcd.protocols.framing import WINDOW_MAX
+from twistedetcd.protocols import connection, port
+from twistedetcd.protocols.grpc import server
+from twistedetcd.protocols.http2.framing import WINDOW_MAX
 from twistedetcd.protocols.port import (
     ROUND_SECONDS,
 )
@@ -364,7 +365,7 @@ class UnreadTests(Case):
 
     def setUp(self) -> None:
         super().setUp()
-        self.patch(grpc, "WAITING_BYTES_MAX", 100_000)
+        self.patch(server, "WAITING_BYTES_MAX", 100_000)
         self.patch(port, "WAITING_BYTES_MAX", 100_000)
 
     def windows_open(self) -> tuple[Any, Transport, Any]:

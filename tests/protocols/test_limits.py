@@ -15,11 +15,12 @@ from tests.protocols.client import (
     window,
 )
 from tests.protocols.client import settings as setting
-from tests.protocols.grpccase import ECHO, STREAM, WAIT, Case
+from tests.protocols.grpc.grpccase import ECHO, STREAM, WAIT, Case
 from twistedetcd.errors import Code
-from twistedetcd.protocols import calls, grpc
-from twistedetcd.protocols.framing import WAITING_BYTES_MAX
-from twistedetcd.protocols.grpc import Call, Method
+from twistedetcd.protocols.grpc import calls
+from twistedetcd.protocols.grpc import server as grpc
+from twistedetcd.protocols.grpc.server import Call, Method
+from twistedetcd.protocols.http2.framing import WAITING_BYTES_MAX
 
 
 class LimitTests(Case):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.protocols.log_limit import QUIET_SECONDS, TOLD_MAX, Complaints
+from twistedetcd.protocols.log_limit import QUIET_SECONDS, TOLD_MAX, LogLimiter
 from twistedetcd.testing.clock import SimulatedClock
 
 
@@ -13,7 +13,7 @@ class ComplaintTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.clock = SimulatedClock()
-        self.complaints = Complaints(self.clock)
+        self.complaints = LogLimiter(self.clock)
 
     def test_once(self) -> None:
         """The same of the same party is not new, until some time has passed."""

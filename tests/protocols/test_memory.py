@@ -11,8 +11,8 @@ from tests.protocols.client import (
     headers,
     request,
 )
-from tests.protocols.http2case import Case
-from twistedetcd.protocols.framing import (
+from tests.protocols.http2.http2case import Case
+from twistedetcd.protocols.http2.framing import (
     END_HEADERS,
     END_STREAM,
     HEADERS,
@@ -21,8 +21,8 @@ from twistedetcd.protocols.framing import (
     ErrorCode,
     frame,
 )
-from twistedetcd.protocols.hpack import encode
-from twistedetcd.protocols.http2 import ServerConnection
+from twistedetcd.protocols.http2.hpack import encode
+from twistedetcd.protocols.http2.server import ServerConnection
 
 
 class MemoryTests(Case):

@@ -8,7 +8,7 @@ from twisted.python.failure import Failure
 
 from tests.protocols.client import START
 from tests.protocols.portcase import Case
-from twistedetcd.protocols.framing import PING, PREFACE, frame
+from twistedetcd.protocols.http2.framing import PING, PREFACE, frame
 from twistedetcd.protocols.port import NOT_TLS, SNIFF_SECONDS
 
 

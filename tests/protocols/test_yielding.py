@@ -5,7 +5,6 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.peers.test_transport import FRAME_BYTES_MAX
-from twistedetcd.latency import TIMES
 from twistedetcd.peers.transport import PeerTransport
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.protocols.yielding import LONG_PAUSE_SECONDS, LONG_SECONDS, GivingWay
@@ -13,6 +12,7 @@ from twistedetcd.raft.types import Entry, Message, MessageType
 from twistedetcd.testing.clock import SimulatedClock
 from twistedetcd.testing.memorynet import MemoryNetwork
 from twistedetcd.testing.receiver import RecordingReceiver
+from twistedetcd.util.latency import TIMES
 
 
 class GivingWayTests(SynchronousTestCase):

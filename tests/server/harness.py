@@ -25,20 +25,20 @@ from twistedetcd.pb import rpc_pb2
 from twistedetcd.peers.choice import NoPeers
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import Entry, HardState
-from twistedetcd.server.intake import Conditions, Intake
-from twistedetcd.server.proposals import Proposals
-from twistedetcd.server.readindex import ReadIndex
-from twistedetcd.server.times import LateAnswers
+from twistedetcd.server.consensus.intake import Conditions, Intake
+from twistedetcd.server.consensus.proposals import Proposals
+from twistedetcd.server.consensus.readindex import ReadIndex
+from twistedetcd.server.request_latency import SlowRequestLog
 from twistedetcd.startup import disk
 from twistedetcd.startup.assembly import FIRST_IDS, Assembly
-from twistedetcd.startup.founding import Entrance
 from twistedetcd.startup.host import Host
-from twistedetcd.startup.logs import Log
+from twistedetcd.startup.initial_cluster import JoinInfo
+from twistedetcd.startup.wal_selection import SelectedWAL
 from twistedetcd.testing.memory_snapshots import MemorySnapshotter
 from twistedetcd.testing.memory_wal import MemoryWAL
 from twistedetcd.testing.simulated_files import SimulatedFiles
+from twistedetcd.util.work import finish
 from twistedetcd.wire import Metadata, encode_metadata
-from twistedetcd.work import finish
 
 TIMEOUT_SECONDS = 7.0
 INTERVAL_SECONDS = 0.1
@@ -58,7 +58,7 @@ def idle_intake(raft: RawNode) -> Intake:
     conditions = Conditions(
         quota=None, auth=None, is_learner=bool, is_overloaded=bool, is_leader_lost=bool, deadline=float
     )
-    reads = ReadIndex(0, raft.read_index, float, LateAnswers(TIMEOUT_SECONDS))
+    reads = ReadIndex(0, raft.read_index, float, SlowRequestLog(TIMEOUT_SECONDS))
     return Intake(Proposals(raft), reads, Encoder(0), conditions, lambda: None)
 
 
@@ -229,9 +229,9 @@ class Running:
         files = SimulatedFiles(Random(0))
         with patch.multiple(
             disk,
-            log_of=lambda config, files: Log(HeldLogFactory(wal), {}, files, "/one/member/wal"),
+            log_of=lambda config, files: SelectedWAL(HeldLogFactory(wal), {}, files, "/one/member/wal"),
             SnapshotFiles=lambda *arguments, sync: MemorySnapshotter(),
-            found=lambda config: Entrance(MEMBER, (MEMBER,), CLUSTER_ID),
+            initial_cluster_of=lambda config: JoinInfo(MEMBER, (MEMBER,), CLUSTER_ID),
             CHECKPOINT_SECONDS=checkpoint_seconds,
         ):
             self._assemble(config, files, lambda directory: backend, None, life=len(wal.saves))

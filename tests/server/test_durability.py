@@ -11,8 +11,8 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.errors import BackendError, Code, RequestTooLargeError, StoppedError, TooManyRequestsError
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, PutResponse
 from twistedetcd.raft.types import EntryType
-from twistedetcd.server.intake import PROPOSALS_MAX
-from twistedetcd.server.log_trimmer import COMPACT_EVERY
+from twistedetcd.server.consensus.intake import PROPOSALS_MAX
+from twistedetcd.server.consensus.log_trimmer import COMPACT_EVERY
 from twistedetcd.server.member import SWEEP_SECONDS
 
 STOPPED = (Code.UNAVAILABLE, "etcdserver: server stopped")
@@ -199,7 +199,7 @@ class FailureTests(SynchronousTestCase):
             self.running.store.put(b"half", b"of it")
             raise ZeroDivisionError
 
-        self.running.member.applying._applier.apply = break_down
+        self.running.member.apply_loop._applier.apply = break_down
         first, second = self.running.put(b"1"), self.running.put(b"2")
         self.running.end_turn()
         self.assertEqual([STOPPED, STOPPED], [first.outcome, second.outcome])
@@ -211,7 +211,7 @@ class FailureTests(SynchronousTestCase):
         def break_down(request: Any, entry: Any) -> bytes:
             raise ZeroDivisionError
 
-        self.running.member.applying._applier.apply = break_down
+        self.running.member.apply_loop._applier.apply = break_down
         self.running.wal.holding = True
         put = self.running.put(b"1")
         self.running.end_turn()
@@ -394,13 +394,13 @@ class StartTests(SynchronousTestCase):
         self.successResultOf(running.member.stop())
         again = Running(running.wal)
         again.writer.holding = True
-        apply = again.member.applying._applier.apply
+        apply = again.member.apply_loop._applier.apply
 
         def and_many_more(request: Any, entry: Any) -> Any:
             again.pending.operations += 100_000
             return apply(request, entry)
 
-        again.member.applying._applier.apply = and_many_more
+        again.member.apply_loop._applier.apply = and_many_more
         again.start()
         self.successResultOf(again.ready)
 

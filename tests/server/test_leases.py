@@ -33,7 +33,7 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.server import leases as leases_module
 from twistedetcd.server.leases import DUE_MAX, LOOK_SECONDS, REVOKES_MAX
-from twistedetcd.work import SLICE_KEYS, finish
+from twistedetcd.util.work import SLICE_KEYS, finish
 
 LATE = LOOK_SECONDS + 0.02  # how long after its end a lease may still be there: a look, and a turn or two
 NOT_PRIMARY = (Code.UNKNOWN, "not a primary lessor")
@@ -277,7 +277,7 @@ class SlowTests(LeaseCase):
         client = self.running.propose(kinds.LEASE_REVOKE, LeaseRevokeRequest(ID=1))
         self.running.one_turn()
         self.running.one_turn()
-        self.assertTrue(self.running.member.applying.behind)
+        self.assertTrue(self.running.member.apply_loop.behind)
         return client
 
     def test_renewed_while_it_is_revoked(self) -> None:
@@ -303,7 +303,7 @@ class SlowTests(LeaseCase):
     def test_too_slow(self) -> None:
         """A question that waits for longer than a second is refused with the reason."""
         self.revoke()
-        self.running.member.applying._slices._pause_seconds = 60.0
+        self.running.member.apply_loop._slices._pause_seconds = 60.0
         self.running.one_turn()
         owner = self.renew(1)
         refused: list[EtcdError] = []

@@ -27,7 +27,7 @@ from twistedetcd.pb.rpc_pb2 import (
 from twistedetcd.raft.types import Entry
 from twistedetcd.server.bootstrap import AppliedMark, check_identity, check_log_covers
 from twistedetcd.server.slices import CompactionQueue, Slices
-from twistedetcd.work import finish
+from twistedetcd.util.work import finish
 
 
 def failing_txn() -> TxnRequest:

@@ -21,9 +21,10 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnResponse,
 )
 from twistedetcd.raft.types import ConfChange, ConfChangeType
-from twistedetcd.server import applying, intake
+from twistedetcd.server import apply_loop
+from twistedetcd.server.consensus import intake
 from twistedetcd.server.member import SWEEP_SECONDS
-from twistedetcd.work import SLICE_KEYS
+from twistedetcd.util.work import SLICE_KEYS
 
 SLICES = 5
 KEYS = SLICES * SLICE_KEYS
@@ -185,7 +186,7 @@ class DeleteTests(SlowCase):
 
     def test_backlog(self) -> None:
         """When enough is committed behind it, more waits to be proposed, in order, and is answered then."""
-        self.patch(applying, "BACKLOG_MAX", 2)
+        self.patch(apply_loop, "BACKLOG_MAX", 2)
         deleting = self.delete_half()
         told: list[Client] = []
         puts = [self.running.put(b"k1", b"%d" % number, Client(told)) for number in range(2)]
@@ -204,7 +205,7 @@ class DeleteTests(SlowCase):
     def test_time_is_up_in_the_queue(self) -> None:
         """Who waits there too long is told so, and what it wanted is not done later."""
         self.delete_half()
-        self.patch(applying, "BACKLOG_MAX", 0)
+        self.patch(apply_loop, "BACKLOG_MAX", 0)
         waiting = self.running.put(b"late")
         self.running.one_turn()
         self.running.clock.rightNow += TIMEOUT_SECONDS
@@ -224,12 +225,12 @@ class DeleteTests(SlowCase):
 
     def fill_queue(self, limit: str, value: int) -> None:
         self.delete_half()
-        self.patch(applying, "BACKLOG_MAX", 0)
+        self.patch(apply_loop, "BACKLOG_MAX", 0)
         self.patch(intake, limit, value)
         waiting = [self.running.put(b"k1", b"v" * 100) for _ in range(3)]
         self.running.one_turn()
         self.assertRaises(TooManyRequestsError, self.running.put, b"k1")
-        self.patch(applying, "BACKLOG_MAX", 1)
+        self.patch(apply_loop, "BACKLOG_MAX", 1)
         self.end_turns()
         self.running.clock.advance(SWEEP_SECONDS)
         self.assertEqual([True] * 3, self.running.done(*waiting))

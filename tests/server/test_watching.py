@@ -9,7 +9,7 @@ from tests.server.harness import Running
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import BackendError
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
-from twistedetcd.work import SLICE_KEYS
+from twistedetcd.util.work import SLICE_KEYS
 
 KEYS = 2 * SLICE_KEYS + 1
 

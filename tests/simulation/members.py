@@ -29,7 +29,7 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.raft.types import Role
 from twistedetcd.server.bootstrap import read_mark
-from twistedetcd.server.raftnode import RaftNode
+from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.startup.assembly import Assembly
 from twistedetcd.testing.checks import Refused, Unknown
 from twistedetcd.testing.packets import Packet

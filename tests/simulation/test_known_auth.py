@@ -208,7 +208,7 @@ class MixedTests(UpgradeScene):
     def make_old(self, machine: Machine) -> None:
         """It stops if it has to carry out anything about users, and takes every alarm for a question."""
         super().make_old(machine)
-        store: Any = self.assembly(machine).member.applying._applier
+        store: Any = self.assembly(machine).member.apply_loop._applier
         handlers = store._store._handlers
         for kind in [kind for kind in handlers if kind.startswith("auth")]:
             del handlers[kind]

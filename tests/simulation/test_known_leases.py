@@ -115,12 +115,12 @@ class LeaseTests(LeaseScene):
         for number in range(0, 3000, 100):
             puts = [RequestOp(request_put=PutRequest(key=b"%05d" % n)) for n in range(number, number + 100)]
             self.assertIsInstance(self.ask(TxnRequest(success=puts), one), TxnResponse)
-        applying = self.assembly(self.leader).member.applying
-        self.patch(applying._slices, "_pause_seconds", 0.2)
+        apply_loop = self.assembly(self.leader).member.apply_loop
+        self.patch(apply_loop._slices, "_pause_seconds", 0.2)
         self.begin(DeleteRangeRequest(key=b"0", range_end=b"1"), one)
-        self.until(lambda: applying.behind)
+        self.until(lambda: apply_loop.behind)
         self.grant(7, 60, one)
-        self.assertTrue(applying.behind, "the leader does not know of the lease yet")
+        self.assertTrue(apply_loop.behind, "the leader does not know of the lease yet")
         answer = self.ask(LeaseKeepAliveRequest(ID=7), other)
         self.assertIsInstance(answer, LeaseKeepAliveResponse)
         self.assertEqual(60, answer.TTL)

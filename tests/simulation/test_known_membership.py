@@ -41,7 +41,7 @@ class SlowTests(MembersScene):
                 put.success.add().request_put.key = b"slow/%05d" % number
             self.ask(put, self.leader)
         for machine in self.cluster.machines:
-            self.assembly(machine).member.applying._slices._pause_seconds = 2.0
+            self.assembly(machine).member.apply_loop._slices._pause_seconds = 2.0
         terms = [self.node(machine).raft.term for machine in self.cluster.machines]
         deleting = self.begin(DeleteRangeRequest(key=b"slow/", range_end=b"slow0"), self.leader)
         self.run_for(0.1)

@@ -19,8 +19,8 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.raft.types import Message, MessageType, Snapshot
 from twistedetcd.schema import INSTALLING, META
-from twistedetcd.server import log_trimmer, raftnode
 from twistedetcd.server.bootstrap import read_mark
+from twistedetcd.server.consensus import log_trimmer, raftnode
 from twistedetcd.snap.install import install
 from twistedetcd.testing import images
 from twistedetcd.testing.packets import Packet
@@ -148,9 +148,9 @@ class InstallTests(SnapshotScene):
         away = self.followers[-1]
         self.until(lambda: self.caught_up(away))
         member = self.assembly(away).member
-        self.patch(member.applying._slices, "_pause_seconds", 0.2)
+        self.patch(member.apply_loop._slices, "_pause_seconds", 0.2)
         outcome = self.begin(DeleteRangeRequest(key=b"0", range_end=b"1"), self.leader)
-        self.until(lambda: member.applying.behind)
+        self.until(lambda: member.apply_loop.behind)
         away.pause()  # all that goes on there stands still, in the middle of the entry
         self.apart(away)
         self.writes(50)
@@ -171,11 +171,11 @@ class InstallTests(SnapshotScene):
         for chunk in image.chunks():
             sink.write(chunk)
         image.close()
-        self.assertTrue(member.applying.behind)
+        self.assertTrue(member.apply_loop.behind)
         sink.finish()
         away.resume()
         self.run_for(0.1)
-        self.assertTrue(member.applying.behind, "it is carried out still, and the snapshot is there")
+        self.assertTrue(member.apply_loop.behind, "it is carried out still, and the snapshot is there")
         self.assertEqual(1, len(self.left_over(away)))
         self.run_for(2.0)
         self.heal()

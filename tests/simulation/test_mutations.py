@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.test_machine import Scene
-from twistedetcd.api import kv
-from twistedetcd.api.watch import WatchStream
+from twistedetcd.api.rpc import kv
+from twistedetcd.api.rpc.watch import WatchStream
 from twistedetcd.apply import irregular, request, responses, store, txn
 from twistedetcd.auth.store import AuthStore
 from twistedetcd.interfaces import Work
@@ -25,9 +25,9 @@ from twistedetcd.raft import reads
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import NOBODY, ConfChange, ConfChangeType, ConfState
 from twistedetcd.schema import KEY
-from twistedetcd.server.alarms import Alarming
+from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.bootstrap import AppliedMark
-from twistedetcd.server.intake import Intake
+from twistedetcd.server.consensus.intake import Intake
 from twistedetcd.server.leases import Leases
 from twistedetcd.snap.bbolt.reading import ImageFile
 from twistedetcd.testing.checks import Rule, Unknown
@@ -100,7 +100,11 @@ class MutationTests(SynchronousTestCase):
 
     def test_quota_that_decides_alone(self) -> None:
         """A member whose store is full refuses writes that the others carry out."""
-        self.patch(Alarming, "activate", lambda alarming, *alarm: alarming._alarms.activate(*alarm))
+        self.patch(
+            AlarmController,
+            "activate",
+            lambda alarm_controller, *alarm: alarm_controller._alarms.activate(*alarm),
+        )
         self.assert_caught()
 
     def test_reply_before_sync(self) -> None:

@@ -17,8 +17,8 @@ from twistedetcd.pb.rpc_pb2 import (
     StatusRequest,
     StatusResponse,
 )
-from twistedetcd.server.capabilities import CAPABILITIES
-from twistedetcd.server.versions import LOOK_SECONDS
+from twistedetcd.server.coordination.capabilities import CAPABILITIES
+from twistedetcd.server.coordination.versions import LOOK_SECONDS
 from twistedetcd.testing.simulation.machine import Machine
 
 ENABLE = DowngradeRequest(action=DowngradeRequest.ENABLE, version="3.5")
@@ -32,7 +32,7 @@ class UpgradeScene(MembersScene):
         """Let a member be as the first release: it stops if it has to carry out a downgrade."""
         member = self.assembly(machine).member
         del member.clustering.peers.answers[CAPABILITIES]
-        chain: Any = member.applying._applier
+        chain: Any = member.apply_loop._applier
         del chain._store._handlers[kinds.DOWNGRADE_INFO_SET]
 
     def upgrade(self, machine: Machine) -> None:

@@ -14,7 +14,7 @@ from twistedetcd.snap.bbolt.pages import Meta, encode_meta
 from twistedetcd.snap.bbolt.reading import ImageFile
 from twistedetcd.snap.bbolt.writing import measure
 from twistedetcd.testing.simulated_files import SimulatedFile, SimulatedFiles
-from twistedetcd.work import finish
+from twistedetcd.util.work import finish
 
 Content = Mapping[bytes, Mapping[bytes, bytes]]
 INDEX = 0x1234

@@ -14,7 +14,7 @@ from twistedetcd.backends.lmdb import LMDBFactory
 from twistedetcd.schema import CONF_STATE, CONSISTENT_INDEX, IMAGE_BUCKETS, INSTALLING, META
 from twistedetcd.snap.bbolt.pages import Meta, encode_meta
 from twistedetcd.snap.bbolt.writing import CHUNK_BYTES, SLICE_BYTES, SLICE_RECORDS, measure
-from twistedetcd.work import finish
+from twistedetcd.util.work import finish
 
 SETTINGS = settings(derandomize=True, deadline=None, database=None, max_examples=60)
 KEYS = st.binary(min_size=1, max_size=500).filter(lambda key: key != INSTALLING)  # of half a store

@@ -16,7 +16,7 @@ from twistedetcd.schema import CONSISTENT_INDEX, KEY, META
 from twistedetcd.snap.bbolt.reading import ImageFile
 from twistedetcd.snap.bbolt.writing import measure
 from twistedetcd.snap.install import install
-from twistedetcd.work import finish
+from twistedetcd.util.work import finish
 
 FACTORIES = [LMDBFactory(), MemoryFactory(), SQLiteFactory(), *([BerkeleyDBFactory()] if db else [])]
 CONTENT = {

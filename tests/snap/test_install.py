@@ -15,7 +15,7 @@ from twistedetcd.interfaces import Batch
 from twistedetcd.schema import CONSISTENT_INDEX, INSTALLING, META, TERM
 from twistedetcd.snap.bbolt.reading import ImageFile
 from twistedetcd.snap.install import install, installing
-from twistedetcd.work import finish
+from twistedetcd.util.work import finish
 
 BEFORE: Content = {
     b"key": {b"old%03d" % number: b"old" for number in range(30)} | {b"00000000000000007": b"old"},

@@ -12,8 +12,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.config.test_parsing import parsed
 from twistedetcd.config import Config
 from twistedetcd.errors import UsageError
-from twistedetcd.protocols.certificates import hosts_of, read_certificates
-from twistedetcd.protocols.tls import ClientTLS, ServerTLS, TLSOptions
+from twistedetcd.protocols.tls.certificates import hosts_of, read_certificates
+from twistedetcd.protocols.tls.contexts import ClientTLS, ServerTLS, TLSOptions
 from twistedetcd.sockets.security import (
     ADDRESSES_CHECKED,
     PROTOCOLS,

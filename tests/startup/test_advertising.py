@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.config import Config, parse
 from twistedetcd.startup.advertising import default_interface, tells_no_address, with_address
-from twistedetcd.startup.founding import found
+from twistedetcd.startup.initial_cluster import initial_cluster_of
 from twistedetcd.startup.joining import must_ask
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.wal.opening import make_directory
@@ -33,7 +33,9 @@ class AdvertisingTests(SynchronousTestCase):
     def advertised(self, *flags: str) -> tuple[str, ...]:
         changed = with_address(config(*flags), lambda: "10.9.8.7")
         if not changed.discovery_srv:
-            self.assertEqual(changed.initial_advertise_peer_urls, found(changed).ourselves.peer_urls)
+            self.assertEqual(
+                changed.initial_advertise_peer_urls, initial_cluster_of(changed).ourselves.peer_urls
+            )
         return changed.initial_advertise_peer_urls
 
     def test_default(self) -> None:

@@ -14,8 +14,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError, MemberError
-from twistedetcd.protocols.pages import Page, UnreachedError
-from twistedetcd.startup.founding import Entrance, found
+from twistedetcd.protocols.http1.client import Page, UnreachedError
+from twistedetcd.startup.initial_cluster import JoinInfo, initial_cluster_of
 from twistedetcd.startup.joining import enter, must_ask
 from twistedetcd.testing.simulated_files import SimulatedFiles
 
@@ -53,7 +53,7 @@ class Others:
 class EnterCase(SynchronousTestCase):
     """A member enters."""
 
-    def enter(self, of: Config, pages: Mapping[str, Any]) -> Entrance | None:
+    def enter(self, of: Config, pages: Mapping[str, Any]) -> JoinInfo | None:
         self.others = Others(pages)
         return self.successResultOf(Deferred.fromCoroutine(enter(of, self.others.get, Clock())))
 
@@ -86,7 +86,7 @@ class FoundTests(EnterCase):
         """The others wait for it: it begins, too."""
         number = member_id((URLS["a"],), "etcd-cluster")
         waiting = json.dumps([fields("a", number, clientURLs=None), fields("b", 2)]).encode()
-        page = Page(waiting, {"x-etcd-cluster-id": f"{found(config('a')).cluster_id:x}"})
+        page = Page(waiting, {"x-etcd-cluster-id": f"{initial_cluster_of(config('a')).cluster_id:x}"})
         self.assertIsNone(self.enter(config("a"), {f"{URLS['b']}/members": page}))
 
     def test_been_there(self) -> None:

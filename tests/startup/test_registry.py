@@ -14,7 +14,7 @@ from twistedetcd.config import Config, parse
 from twistedetcd.errors import AuthFailedError, ConfigError, MemberError
 from twistedetcd.pb.rpc_pb2 import PutResponse, RangeResponse, WatchResponse
 from twistedetcd.startup import registry
-from twistedetcd.startup.founding import found
+from twistedetcd.startup.initial_cluster import initial_cluster_of
 from twistedetcd.startup.registry import register, registry_dialer
 
 HOME = "/_etcd/registry/blue"
@@ -140,7 +140,7 @@ class FoundersTests(RegistryCase):
         expected = {name: (f"http://{name}:2380",) for name in "abc"}
         self.assertEqual([expected] * 3, [dict(one.initial_cluster) for one in founders])
         self.assertEqual({"blue"}, {one.initial_cluster_token for one in founders})
-        self.assertEqual(1, len({found(one).cluster_id for one in founders}))
+        self.assertEqual(1, len({initial_cluster_of(one).cluster_id for one in founders}))
         self.assertEqual([], self.registry.open)
 
     def test_registered(self) -> None:
@@ -225,7 +225,9 @@ class ProblemTests(RegistryCase):
         """Flags that cannot be meant are refused before anybody is asked."""
         joins = config("a", "--initial-cluster-state=existing")
         self.assertIn("only bootstraps a cluster", self.refused(joins, ConfigError))
-        self.assertIn("--discovery-endpoints: 'r1'", self.refused(config(endpoints="r1"), ConfigError))
+        self.assertIn(
+            "--discovery-endpoints: invalid endpoint 'r1'", self.refused(config(endpoints="r1"), ConfigError)
+        )
         self.assertEqual(0, self.registry.asked)
 
 

@@ -15,8 +15,8 @@ from tests.startup.test_joining import CLUSTER, URLS, config, fields
 from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
-from twistedetcd.protocols.pages import Pages
-from twistedetcd.startup.founding import Entrance, found
+from twistedetcd.protocols.http1.client import HTTPClient
+from twistedetcd.startup.initial_cluster import JoinInfo, initial_cluster_of
 from twistedetcd.startup.joining import ANSWER_SECONDS, enter
 from twistedetcd.testing.clock import SimulatedClock
 
@@ -106,8 +106,8 @@ class SilentCase(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = SimulatedClock()
 
-    def enter(self, of: Config, places: Mapping[str, Connect]) -> Deferred[Entrance | None]:
-        pages = Pages(self.clock, Servers(self.clock, places).endpoint)
+    def enter(self, of: Config, places: Mapping[str, Connect]) -> Deferred[JoinInfo | None]:
+        pages = HTTPClient(self.clock, Servers(self.clock, places).endpoint)
         entering = Deferred.fromCoroutine(enter(of, pages.get, self.clock))
         self.clock.advance(0.01)
         return entering
@@ -120,7 +120,7 @@ class FounderTests(SilentCase):
         super().setUp()
         self.config = config("a")
         self.number = member_id((URLS["a"],), "etcd-cluster")
-        self.cluster = found(self.config).cluster_id
+        self.cluster = initial_cluster_of(self.config).cluster_id
 
     def test_lost_data(self) -> None:
         """One member that says so in time is enough, whatever is wrong with the others."""
@@ -158,7 +158,7 @@ class FounderTests(SilentCase):
         """One URL of a member is enough."""
         cluster = {"a": URLS["a"], "b": f"{URLS['b']},b=http://10.1.0.2:2380"}
         of = config("a", cluster=cluster)
-        fresh = says(answer([fields("b", 2, clientURLs=None)], found(of).cluster_id))
+        fresh = says(answer([fields("b", 2, clientURLs=None)], initial_cluster_of(of).cluster_id))
         for url in (URLS["b"], "http://10.1.0.2:2380"):
             self.assertIsNone(self.successResultOf(self.enter(of, {url: fresh})))
 

@@ -16,13 +16,13 @@ from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd.errors import WALClosedError, WALCorruptError, WALError, WALSnapshotError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import Recovered, RunInThread
-from twistedetcd.latency import TIMES
 from twistedetcd.raft.types import ConfState, Entry, EntryType, HardState
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.wal import entry
+from twistedetcd.util.latency import TIMES
 from twistedetcd.wal.log import BUSY_SECONDS, BUSY_SYNC_SECONDS, SegmentedWAL
 from twistedetcd.wal.opening import LogOptions, exists
-from twistedetcd.wal.reading import Reading, verify
+from twistedetcd.wal.reading import WALReader, verify
 from twistedetcd.wal.record import ENTRY, STATE
 from twistedetcd.wal.segments import segments_in
 from twistedetcd.wire import encode_entry, encode_hard_state
@@ -657,7 +657,7 @@ class DisguisedTests(LogCase):
 
     def refused(self, why: str, *records: tuple[int, bytes]) -> None:
         """The last of these records is refused, and that is why."""
-        reading = Reading(0, 0)
+        reading = WALReader(0, 0)
         for kind, data in records[:-1]:
             reading._take(kind, data)
         with self.assertRaises(ValueError) as raised:

@@ -6,10 +6,10 @@ from random import Random
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.wal.test_record import scan
-from twistedetcd.checksum import crc32c
 from twistedetcd.errors import WALCorruptError
 from twistedetcd.pb.record_pb2 import Record
 from twistedetcd.testing.encodings import NUMBERS, SIZES, variants
+from twistedetcd.util.checksum import crc32c
 from twistedetcd.wal.record import CRC, ENTRY, METADATA, SNAPSHOT, STATE, encode_head, encode_records
 
 

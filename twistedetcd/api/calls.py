@@ -24,7 +24,7 @@ from twistedetcd.errors import (
 from twistedetcd.interfaces import Work
 from twistedetcd.protocols.grpc import Call, Method, Receiver, Request
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.work import begin
+from twistedetcd.util.work import begin
 
 _log = Logger()
 
@@ -32,7 +32,7 @@ Handler = Callable[[Call, bytes, Any], None]
 """Takes the call, the request's canonical encoding and the request; raises `EtcdError` to refuse it."""
 
 
-class Terms(NamedTuple):
+class CallMetadata(NamedTuple):
     """
     What a client's metadata asks for; made once for each distinct header block.
 
@@ -51,7 +51,7 @@ class Terms(NamedTuple):
     user: str | None = None
 
 
-def terms(request: Request) -> Terms | None:
+def terms(request: Request) -> CallMetadata | None:
     """The terms of a call; ``None`` if its metadata asks for nothing, as is usual."""
     require_leader = request.metadata(b"hasleader") == b"true"
     token = request.metadata(b"token")
@@ -67,7 +67,7 @@ def terms(request: Request) -> Terms | None:
     if not (require_leader or bad_version or by_gateway or token is not None):
         return None
     shown = None if token is None else token.removeprefix(b"Bearer ").decode("utf-8", "replace")
-    return Terms(require_leader, bad_version, shown, by_gateway)
+    return CallMetadata(require_leader, bad_version, shown, by_gateway)
 
 
 def refuse(call: Any, error: EtcdError) -> None:
@@ -91,7 +91,7 @@ def method(member: EtcdServer, request_class: Any, handle: Handler) -> Method:
             message = parse(raw)
             raw = canonical(message)
             if call.request.terms is not None:
-                check_terms(member, call.request.terms)
+                check_metadata(member, call.request.terms)
             handle(call, raw, message)
         except EtcdError as error:
             refuse(call, error)
@@ -103,7 +103,7 @@ def method(member: EtcdServer, request_class: Any, handle: Handler) -> Method:
     return Method(unary=unary)
 
 
-def check_terms(member: EtcdServer, asked: Terms) -> None:
+def check_metadata(member: EtcdServer, asked: CallMetadata) -> None:
     """
     Raises:
         InvalidClientAPIVersionError: The client's version is not text.

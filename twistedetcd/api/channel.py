@@ -16,7 +16,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.api.calls import Terms
+from twistedetcd.api.calls import CallMetadata
 from twistedetcd.apply.request import PUT
 from twistedetcd.auth.store import ROOT
 from twistedetcd.errors import Code, EtcdError, StoppedError
@@ -24,7 +24,7 @@ from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.pb.services import METHODS
-from twistedetcd.protocols.calls import Method, Receiver, Request
+from twistedetcd.protocols.grpc.calls import Method, Receiver, Request
 from twistedetcd.server.member import EtcdServer
 
 _parse_record = KeyValue.FromString
@@ -81,7 +81,7 @@ class _Answer(Deferred[Any]):
         self.reply(b"".join(parts))
 
     def fail(self, code: Code, message: str, *more: object) -> None:
-        """See `twistedetcd.protocols.grpc.Call.fail`."""
+        """See `twistedetcd.protocols.grpc.server.Call.fail`."""
         if not self.done:
             self.done = True
             self._channel.answer(self, Failure(EtcdError.told(code, message)))
@@ -116,7 +116,7 @@ class _Direct(Deferred[Any]):
             self.callback(self.channel.member.store.revision)  # type: ignore[union-attr]
 
     def fail(self, code: Code, message: str, *more: object) -> None:
-        """See `twistedetcd.protocols.grpc.Call.fail`."""
+        """See `twistedetcd.protocols.grpc.server.Call.fail`."""
         self.channel.waiting.pop(self, None)
         if not self.called:
             self.errback(EtcdError.told(code, message))
@@ -129,7 +129,7 @@ class _Direct(Deferred[Any]):
 
 class _Served:
     """
-    What the API's methods use of `twistedetcd.protocols.calls.Call`.
+    What the API's methods use of `twistedetcd.protocols.grpc.calls.Call`.
 
     Args:
         request: What the caller says beside its requests.
@@ -158,7 +158,7 @@ class _Served:
         self.reply(b"".join(parts))
 
     def send(self, message: bytes) -> int:
-        """See `twistedetcd.protocols.grpc.Call.send`."""
+        """See `twistedetcd.protocols.grpc.server.Call.send`."""
         if self.done:
             return 0
         if self.queue is not None:
@@ -181,11 +181,11 @@ class _Served:
         return 0 if self.queue is None else self.queue.bytes
 
     def finish(self, trailers: object = ()) -> None:
-        """See `twistedetcd.protocols.grpc.Call.finish`."""
+        """See `twistedetcd.protocols.grpc.server.Call.finish`."""
         self._finish(None)
 
     def fail(self, code: Code, message: str, *more: object) -> None:
-        """See `twistedetcd.protocols.grpc.Call.fail`."""
+        """See `twistedetcd.protocols.grpc.server.Call.fail`."""
         self._finish(Failure(EtcdError.told(code, message)))
 
     def _finish(self, outcome: Failure | None) -> None:
@@ -307,7 +307,7 @@ class InProcessChannel:
             path: (known.response.FromString, methods[path.encode()]) for path, known in METHODS.items()
         }
         self._clock = clock
-        self._request = Request(None, None, b"identity", (), None, Terms(False, False, user=user))
+        self._request = Request(None, None, b"identity", (), None, CallMetadata(False, False, user=user))
         self.waiting: dict[_Answer | _Direct, None] = {}
         self._open: dict[_Served, None] = {}
         self.closed = False

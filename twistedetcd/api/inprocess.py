@@ -9,9 +9,9 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
-from twistedetcd.api.access import Access
-from twistedetcd.api.kv import KV
-from twistedetcd.api.lease import LeaseAPI
+from twistedetcd.api.rpc.kv import KV
+from twistedetcd.api.rpc.lease import LeaseAPI
+from twistedetcd.api.security.access import Access
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import IWatchReceiver
 from twistedetcd.mvcc.events import Options
@@ -29,7 +29,7 @@ OPERATIONS_MAX = 10  # more than any transaction of a lock or an election has
 _DELETES = Options(puts=False)
 
 
-class Within:
+class LocalCalls:
     """
     Makes calls on one member, checked and carried out like a client's.
 
@@ -46,7 +46,7 @@ class Within:
         self._kv = KV(member, access, OPERATIONS_MAX)
         self._lease = lease
 
-    def of(self, call: Any) -> Within:
+    def of(self, call: Any) -> LocalCalls:
         """The same in the name of whoever makes a call."""
         bound = copy(self)
         bound._call = call
@@ -115,7 +115,7 @@ class _Asked:
         self.answer.callback(self._response.FromString(message))
 
     def reply_in_parts(self, parts: Sequence[bytes]) -> None:
-        """See `twistedetcd.protocols.calls.Call`."""
+        """See `twistedetcd.protocols.grpc.calls.Call`."""
         self.reply(b"".join(parts))
 
     def fail(self, code: Code, message: str) -> None:

@@ -6,24 +6,24 @@ from collections.abc import Sequence
 
 from twisted.internet.defer import execute
 
-from twistedetcd.api.access import Access
-from twistedetcd.api.auth import AuthAPI
 from twistedetcd.api.calls import not_for_learners, unsupported
-from twistedetcd.api.cluster import ClusterAPI
-from twistedetcd.api.election import ElectionAPI
-from twistedetcd.api.endings import isolated
-from twistedetcd.api.guards import guard
-from twistedetcd.api.health import Health
-from twistedetcd.api.identity import Identity
-from twistedetcd.api.inprocess import Within
-from twistedetcd.api.kv import KV
-from twistedetcd.api.lease import LeaseAPI
-from twistedetcd.api.lock import LockAPI
-from twistedetcd.api.maintenance import Maintenance
-from twistedetcd.api.passwords import Passwords
-from twistedetcd.api.rangestream import RangeStreamAPI
-from twistedetcd.api.tokens import SimpleTokens
-from twistedetcd.api.watch import WatchAPI, WatchOptions
+from twistedetcd.api.inprocess import LocalCalls
+from twistedetcd.api.interceptors.completion import isolated
+from twistedetcd.api.rpc.auth import AuthAPI
+from twistedetcd.api.rpc.cluster import ClusterAPI
+from twistedetcd.api.rpc.election import ElectionAPI
+from twistedetcd.api.rpc.health import Health
+from twistedetcd.api.rpc.kv import KV
+from twistedetcd.api.rpc.lease import LeaseAPI
+from twistedetcd.api.rpc.lock import LockAPI
+from twistedetcd.api.rpc.maintenance import Maintenance
+from twistedetcd.api.rpc.rangestream import RangeStreamAPI
+from twistedetcd.api.rpc.watch import WatchAPI, WatchOptions
+from twistedetcd.api.security.access import Access
+from twistedetcd.api.security.guards import guard
+from twistedetcd.api.security.identity import Identity
+from twistedetcd.api.security.passwords import Passwords
+from twistedetcd.api.security.tokens import SimpleTokens
 from twistedetcd.interfaces import ICallLink
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc import Method
@@ -53,7 +53,7 @@ def methods(
     """
     access = Access(member, identity or Identity(member.auth, SimpleTokens(member)))
     lease = LeaseAPI(member, access)
-    within = Within(member, access, lease)
+    within = LocalCalls(member, access, lease)
     options = watch_options or WatchOptions()
     services = {
         "etcdserverpb.KV": {

@@ -10,7 +10,7 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.apply import txn
 from twistedetcd.apply.request import Put
 from twistedetcd.apply.txn import Operation, Transaction, apart
-from twistedetcd.auth.rights import Access
+from twistedetcd.auth.permissions import Access
 from twistedetcd.auth.store import AuthStore, Caller
 from twistedetcd.errors import PermissionDeniedError
 from twistedetcd.interfaces import ILessor

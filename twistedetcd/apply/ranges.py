@@ -12,7 +12,7 @@ from twistedetcd.apply.responses import range_pieces
 from twistedetcd.interfaces import ITransaction, Work
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import RangeRequest
-from twistedetcd.work import SLICE_KEYS, Pace
+from twistedetcd.util.work import SLICE_KEYS, Pace
 
 SORT_RUN_KEYS = 4 * SLICE_KEYS
 """Maximum keys sorted in one step; larger ranges are merged from sorted runs of this size."""

@@ -18,7 +18,7 @@ from twistedetcd.apply import irregular
 from twistedetcd.auth.store import Caller
 from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest, RequestHeader
 from twistedetcd.pb.rpc_pb2 import PutRequest, TxnRequest
-from twistedetcd.varint import LOW, LOW_PARTS, SMALL, SMALL_VARINTS, varint
+from twistedetcd.util.varint import LOW, LOW_PARTS, SMALL, SMALL_VARINTS, varint
 
 _FIELDS = {field.name: field.number for field in InternalRaftRequest.DESCRIPTOR.fields}
 _NOT_REQUESTS = {"header", "ID"}
@@ -50,7 +50,7 @@ AUTH_ROLE_DELETE = "auth_role_delete"
 AUTH_ROLE_GRANT_PERMISSION = "auth_role_grant_permission"
 AUTH_ROLE_REVOKE_PERMISSION = "auth_role_revoke_permission"
 
-CARRIED_OUT = frozenset(
+SUPPORTED_KINDS = frozenset(
     {
         PUT,
         DELETE_RANGE,
@@ -82,7 +82,7 @@ CARRIED_OUT = frozenset(
 The request kinds that this version can apply.
 
 A member must stop at an unknown kind, so kinds added since the first release may be proposed only after
-`twistedetcd.server.capabilities.Capabilities.check` succeeds.
+`twistedetcd.server.coordination.capabilities.Capabilities.check` succeeds.
 """
 
 ALARM_CHANGE = "alarm_change"
@@ -289,7 +289,7 @@ def canonical_entry(data: bytes) -> bytes:
     kind, message, username, auth_revision = decode(data)
     if type(message) is PlainPut:
         return data
-    if kind not in CARRIED_OUT:
+    if kind not in SUPPORTED_KINDS:
         raise ValueError(f"unsupported request kind {kind}")
     if kind == PUT and irregular.misread_put(data) is not None:
         raise ValueError("malformed put")

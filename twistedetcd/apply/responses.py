@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from twistedetcd.varint import varint
+from twistedetcd.util.varint import varint
 
 _HEADER = b"\x0a"  # field 1 of every response
 _KVS = b"\x12"  # RangeResponse 2

@@ -32,7 +32,7 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnRequest,
 )
 from twistedetcd.raft.types import Entry
-from twistedetcd.work import SLICE_KEYS, Pace, begin
+from twistedetcd.util.work import SLICE_KEYS, Pace, begin
 
 
 @implementer(IApplier)

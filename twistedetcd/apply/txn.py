@@ -19,10 +19,10 @@ from twistedetcd.apply.ranges import find, interval_end
 from twistedetcd.apply.request import PlainPut
 from twistedetcd.errors import CompactedError, FutureRevisionError, KeyNotFoundError
 from twistedetcd.interfaces import IKV, IReadView, ITransaction, Work
-from twistedetcd.intervals import Intervals
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
-from twistedetcd.work import SLICE_KEYS, Pace
+from twistedetcd.util.intervals import Intervals
+from twistedetcd.util.work import SLICE_KEYS, Pace
 
 _FIELD: dict[int, Callable[[Any], Any]] = {
     Compare.VERSION: attrgetter("version"),

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from twistedetcd.auth.rights import Access, Rights, rights_of
+from twistedetcd.auth.permissions import Access, KeyPermissions, rights_of
 from twistedetcd.auth.sessions import Sessions
 from twistedetcd.errors import (
     AuthOldRevisionError,
@@ -72,7 +72,7 @@ class AuthStore:
         self._overlay = overlay
         self._users: dict[str, User] = {}
         self._roles: dict[str, Role] = {}
-        self._permissions: dict[str, Rights] = {}
+        self._permissions: dict[str, KeyPermissions] = {}
         """Each user's effective permissions, cached until the next change."""
         self.enabled = False
         self.revision = FIRST_REVISION
@@ -379,7 +379,7 @@ class AuthStore:
         rights = self._current_permissions(caller)
         return iter(()) if rights.is_root else rights.of(access).gaps()
 
-    def _current_permissions(self, caller: Caller) -> Rights:
+    def _current_permissions(self, caller: Caller) -> KeyPermissions:
         if not caller.revision:
             raise UserEmptyError
         if caller.revision < self.revision:

@@ -12,7 +12,7 @@ from twisted.plugin import IPlugin
 from zope.interface import implementer
 
 from twistedetcd.interfaces import Batch, IBackend, IBackendFactory, IReadTransaction, PluginOption
-from twistedetcd.trees import OOBTree
+from twistedetcd.util.trees import OOBTree
 
 _CHUNK = 1000  # pairs taken from a tree at a time, under the lock
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from tempfile import SpooledTemporaryFile
 
-from twistedetcd.trees import OOBTree
+from twistedetcd.util.trees import OOBTree
 
 MEMORY_BYTES_MAX = 4 << 20
 

@@ -15,7 +15,7 @@ from twistedetcd.client.inbox import (
     request_frames,
     request_headers,
 )
-from twistedetcd.protocols.framing import (
+from twistedetcd.protocols.http2.framing import (
     DATA,
     END_HEADERS,
     END_STREAM,
@@ -24,7 +24,7 @@ from twistedetcd.protocols.framing import (
     WINDOW_UPDATE,
     frame,
 )
-from twistedetcd.protocols.hpack import encode
+from twistedetcd.protocols.http2.hpack import encode
 
 RECEIVE_BYTES = 1 << 18
 TIMEOUT_SECONDS = 30.0

@@ -27,9 +27,9 @@ from twistedetcd.errors import ClientClosedError, Code, EtcdError
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.rpc_pb2 import MemberListRequest
 from twistedetcd.pb.services import METHODS
-from twistedetcd.protocols.hpack import Header
+from twistedetcd.protocols.http2.hpack import Header
 from twistedetcd.protocols.tls import TLSOptions
-from twistedetcd.steady import since_boot, steady
+from twistedetcd.util.monotonic import since_boot, steady
 
 CALL_SECONDS = 10.0
 """Default RPC timeout.  It exceeds a member's default of 7 s, so the member's own error arrives first."""

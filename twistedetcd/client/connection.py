@@ -20,15 +20,15 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 
 from twistedetcd.client.headers import outcome, request_head, stranger, timeout
-from twistedetcd.client.http2 import ClientConnection, ClientStream, Fields
 from twistedetcd.client.retry import UnansweredError, UnsentError
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.pb.services import METHODS
-from twistedetcd.protocols.framing import ErrorCode, EventKind
-from twistedetcd.protocols.hpack import Header, encode
-from twistedetcd.protocols.keepalive import KeepalivePolicy, Lifetime, Verdict
-from twistedetcd.protocols.refusals import refusal
+from twistedetcd.protocols.http2.client import ClientConnection, ClientStream, Fields
+from twistedetcd.protocols.http2.framing import ErrorCode, EventKind
+from twistedetcd.protocols.http2.hpack import Header, encode
+from twistedetcd.protocols.http2.keepalive import KeepalivePolicy, Lifetime, Verdict
 from twistedetcd.protocols.tcp import send_at_once
+from twistedetcd.protocols.tls.verification import refusal
 
 MESSAGE_BYTES_MAX = 2**31 - 1
 """Default maximum size of a response message, the same as in etcd's clients."""

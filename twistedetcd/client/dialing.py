@@ -13,10 +13,10 @@ from twisted.python.failure import Failure
 
 from twistedetcd.client.connection import MESSAGE_BYTES_MAX, PING_SECONDS_MIN, Connection
 from twistedetcd.client.retry import UnsentError
-from twistedetcd.peers.names import NamedEndpoint, Names
 from twistedetcd.peers.tcp import SecureEndpoint
-from twistedetcd.protocols.keepalive import KeepalivePolicy
+from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.tls import ClientTLS, TLSOptions
+from twistedetcd.sockets.resolver import HostResolver, NamedEndpoint
 
 
 class Target(NamedTuple):
@@ -106,7 +106,7 @@ class Dialer:
         message_bytes_max: int = MESSAGE_BYTES_MAX,
     ) -> None:
         self._reactor = reactor
-        self._names = Names(reactor)
+        self._names = HostResolver(reactor)
         self._is_secure = tls is not None
         self._tls = ClientTLS(tls or TLSOptions(cert_file="", key_file="", protocols=(b"h2",)))
         if tls is not None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from urllib.parse import unquote
 
-from twistedetcd.client.http2 import Fields
 from twistedetcd.config import ETCD_VERSION
 from twistedetcd.errors import Code, EtcdError
-from twistedetcd.protocols.hpack import Header
-from twistedetcd.protocols.metadata import is_grpc, text
+from twistedetcd.protocols.grpc.metadata import is_grpc, text
+from twistedetcd.protocols.http2.client import Fields
+from twistedetcd.protocols.http2.hpack import Header
 
 _MILLISECONDS_MAX = 99_999_999  # grpc-timeout allows at most eight digits
 _HTTP_CODES = {

@@ -2,7 +2,7 @@
 A minimal sans-I/O gRPC codec for the blocking client, built on the HTTP/2 framing in ``protocols``.
 
 It is fast enough to generate benchmark load and supports only what that requires: each request must fit a
-stream's initial flow-control window.  Applications use `twistedetcd.client.http2` instead.
+stream's initial flow-control window.  Applications use `twistedetcd.protocols.http2.client` instead.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import NamedTuple
 from urllib.parse import unquote
 
-from twistedetcd.protocols.framing import (
+from twistedetcd.protocols.http2.framing import (
     ACK,
     CONTINUATION,
     DATA,
@@ -33,7 +33,7 @@ from twistedetcd.protocols.framing import (
     frame,
     unpack_header,
 )
-from twistedetcd.protocols.hpack import Decoder, Header, HeaderBlockError, HeaderListTooLargeError
+from twistedetcd.protocols.http2.hpack import Decoder, Header, HeaderBlockError, HeaderListTooLargeError
 
 REMEMBERED_BLOCKS_MAX = 1000
 _OK = b"0"

@@ -18,7 +18,7 @@ from twistedetcd.config.kinds import checked_url
 from twistedetcd.config.retention import parse_retention
 from twistedetcd.config.tlschecks import check_tls
 from twistedetcd.errors import ConfigError
-from twistedetcd.logfiles import parse_rotation
+from twistedetcd.util.logfiles import parse_rotation
 
 ELECTION_TIMEOUT_MS_MAX = 50_000
 PROGRESS_SECONDS_MIN = 0.1

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
-from twistedetcd.telling import tell
+from twistedetcd.util.log_events import log_event
 
 LOOK_SECONDS = 600.0
 MUCH = 0.8
@@ -58,7 +58,7 @@ class DescriptorWatch:
         self._timer = self._clock.callLater(LOOK_SECONDS, self.start)
         used, limit = self._used(), self._limit()
         if used is not None and limit != resource.RLIM_INFINITY and used >= MUCH * limit:
-            tell(self._log.warn, "80% of file descriptors are used", used=used, limit=limit)
+            log_event(self._log.warn, "80% of file descriptors are used", used=used, limit=limit)
 
     def stop(self) -> None:
         """Look no more."""

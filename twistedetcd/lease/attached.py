@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import islice
 
-from twistedetcd.trees import OOTreeSet
+from twistedetcd.util.trees import OOTreeSet
 
 
 class Attached:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from struct import Struct
 
-from twistedetcd.trees import OOTreeSet
+from twistedetcd.util.trees import OOTreeSet
 
 _ITEM = Struct(">dq")  # non-negative big-endian doubles sort bytewise in numeric order
 _LAST_ID = -1  # all bits set, so it sorts last among equal deadlines

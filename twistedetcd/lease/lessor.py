@@ -22,7 +22,7 @@ from twistedetcd.lease.deadlines import Deadlines
 from twistedetcd.lease.ordering import Spacing, in_order
 from twistedetcd.pb.lease_pb2 import Lease as LeaseRecord
 from twistedetcd.schema import LEASE
-from twistedetcd.statistics import Histogram
+from twistedetcd.util.statistics import Histogram
 
 TTL_MAX_SECONDS = 9_000_000_000
 LOOKED_AT_MAX = 5000  # leases examined per expiry scan

@@ -11,7 +11,7 @@ from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.events import Change
 from twistedetcd.mvcc.interest import Group, Interests
 from twistedetcd.mvcc.store import Store
-from twistedetcd.work import SLICE_KEYS
+from twistedetcd.util.work import SLICE_KEYS
 
 REVISIONS_MAX: Final = 1000
 """Revisions sent to a watch at once (upstream's number)."""

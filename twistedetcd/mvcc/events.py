@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from twistedetcd.mvcc.revision import is_new
-from twistedetcd.varint import varint
+from twistedetcd.util.varint import varint
 
 _DELETE = b"\x08\x01"  # Event 1, the type; a put's is zero, and not written
 _KV = b"\x12"  # Event 2

@@ -10,14 +10,14 @@ from __future__ import annotations
 from itertools import islice
 from typing import NamedTuple
 
-from twistedetcd.checksum import crc32c
 from twistedetcd.interfaces import Work
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.index import Index
 from twistedetcd.mvcc.pending import Pending, PinnedRecords
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.schema import IMAGE_BUCKETS, KEY, META
-from twistedetcd.work import SLICE_BYTES, SLICE_KEYS
+from twistedetcd.util.checksum import crc32c
+from twistedetcd.util.work import SLICE_BYTES, SLICE_KEYS
 
 
 class KeyValueHash(NamedTuple):

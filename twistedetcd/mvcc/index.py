@@ -23,8 +23,8 @@ from google.protobuf.message import DecodeError
 from twistedetcd.errors import BackendError
 from twistedetcd.mvcc.revision import AFTER_KEY, RECORD_KEY_BYTES, TOMBSTONE, UNDERSCORE, main_of, parse
 from twistedetcd.pb.kv_pb2 import KeyValue
-from twistedetcd.trees import OOBTree
-from twistedetcd.varint import number_of, varint
+from twistedetcd.util.trees import OOBTree
+from twistedetcd.util.varint import number_of, varint
 
 _NUMBER = Struct(">q")  # with a sign: PyPy packs one without by way of its long numbers
 _SMALL_VERSIONS = tuple(_NUMBER.pack(version) for version in range(0x80))

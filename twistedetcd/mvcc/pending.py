@@ -18,7 +18,7 @@ from zope.interface import implementer
 from twistedetcd.errors import BackendError
 from twistedetcd.interfaces import Batch, IBackend, IOverlay, IReadTransaction
 from twistedetcd.schema import KEY
-from twistedetcd.work import SLICE_BYTES
+from twistedetcd.util.work import SLICE_BYTES
 
 OPERATIONS_MAX = 100_000
 BYTES_MAX = 64 * 1024 * 1024

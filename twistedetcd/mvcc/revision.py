@@ -11,7 +11,7 @@ import re
 from struct import Struct
 
 from twistedetcd.pb.kv_pb2 import KeyValue
-from twistedetcd.varint import varint
+from twistedetcd.util.varint import varint
 
 _PACKED = Struct(">QBQ")
 UNDERSCORE = 0x5F

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 from twistedetcd.mvcc.index import Index
 from twistedetcd.mvcc.pending import Pending
-from twistedetcd.work import SLICE_KEYS
+from twistedetcd.util.work import SLICE_KEYS
 
 BY_CREATION_MAX = 10 * SLICE_KEYS
 """The most keys among which the first or the last one is found without a pause: a millisecond or two."""

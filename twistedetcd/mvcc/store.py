@@ -17,7 +17,7 @@ from twistedetcd.mvcc.index import Index
 from twistedetcd.mvcc.pending import Pending, PinnedRecords
 from twistedetcd.mvcc.txn import ReadTransaction, WriteTransaction
 from twistedetcd.schema import FINISHED_COMPACT, KEY, META, SCHEDULED_COMPACT
-from twistedetcd.varint import varint
+from twistedetcd.util.varint import varint
 
 _record_key = revisions.record_key
 _record = revisions.record

@@ -18,8 +18,8 @@ from twistedetcd.mvcc.index import Index
 from twistedetcd.mvcc.pending import Pending
 from twistedetcd.mvcc.scan import Part, by_creation, scan
 from twistedetcd.pb.kv_pb2 import KeyValue
-from twistedetcd.varint import varint
-from twistedetcd.work import SLICE_KEYS
+from twistedetcd.util.varint import varint
+from twistedetcd.util.work import SLICE_KEYS
 
 if TYPE_CHECKING:
     from twistedetcd.mvcc.store import Changes, Store

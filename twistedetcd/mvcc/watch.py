@@ -30,7 +30,7 @@ from twistedetcd.mvcc.events import Batch, Change, Options
 from twistedetcd.mvcc.interest import Group, Interests, Watch
 from twistedetcd.mvcc.large import Large
 from twistedetcd.mvcc.store import Changes, Store
-from twistedetcd.trees import OOBTree
+from twistedetcd.util.trees import OOBTree
 
 SLICE_DELIVERIES: Final = 20_000
 """Batches delivered in one slice, each counted for every watch: some milliseconds."""
@@ -266,7 +266,7 @@ class Watches:
             ]
         return told
 
-    def begin_anew(self) -> None:
+    def reset(self) -> None:
         """Let all watches catch up from the history, after the store was replaced by a newer one."""
         if self._store.changes is not None:
             self._store.changes = []

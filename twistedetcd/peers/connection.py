@@ -21,9 +21,9 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twistedetcd.peers.frames import PROTOCOL, FrameError, Frames, Hello, Kind, frame
-from twistedetcd.peers.outbox import Waiting
-from twistedetcd.protocols.refusals import refusal
+from twistedetcd.peers.outbox import Outbox
 from twistedetcd.protocols.tcp import send_at_once
+from twistedetcd.protocols.tls.verification import refusal
 from twistedetcd.protocols.writing import write_now
 
 GREETING_SECONDS = 5.0
@@ -132,7 +132,7 @@ class PeerConnection(TwistedProtocol):
         self._frames = Frames()
         self._blocked = self._over = self._direct = self._writing = False
         self._why: Refused | None = None
-        self._waiting = Waiting()
+        self._waiting = Outbox()
         self._last_activity = 0.0
         self._lost = False
         self._close_waiters: list[Deferred[None]] = []

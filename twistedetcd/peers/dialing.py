@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.peers.connection import Limits, Owner, PeerConnection, Refused
 from twistedetcd.peers.frames import Hello, Kind
-from twistedetcd.peers.outbox import Waiting
+from twistedetcd.peers.outbox import Outbox
 
 AGAIN_SECONDS = 0.1
 """Initial reconnect delay; it doubles after each failure."""
@@ -95,7 +95,7 @@ class Line(Owner):
         self._stopped = False
         self._was_open = False
         # Frames are buffered during the first connection attempt, which is likely to succeed.
-        self._held = Waiting()
+        self._held = Outbox()
 
     @property
     def connected(self) -> bool:

@@ -11,7 +11,7 @@ FRAMES_MAX = 4096
 """Maximum number of queued frames."""
 
 
-class Waiting:
+class Outbox:
     """A bounded FIFO queue of frames waiting to be sent."""
 
     def __init__(self) -> None:

@@ -12,8 +12,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.peers.connection import GREETING_SECONDS, PeerConnection
-from twistedetcd.protocols.log_limit import Complaints
-from twistedetcd.telling import place, tell
+from twistedetcd.protocols.log_limit import LogLimiter
+from twistedetcd.util.log_events import log_event, place
 
 CONNECTIONS_MAX = 256
 """Maximum open connections on the peer port; a further one evicts the oldest that is not from a member."""
@@ -100,7 +100,7 @@ class PeerPortFactory(Factory):
     noisy = False
 
     def __init__(
-        self, clock: IReactorTime, owner: PortOwner, http: IProtocolFactory | None, complaints: Complaints
+        self, clock: IReactorTime, owner: PortOwner, http: IProtocolFactory | None, complaints: LogLimiter
     ) -> None:
         self.clock = clock
         self.owner = owner
@@ -141,4 +141,4 @@ class PeerPortFactory(Factory):
         host = getattr(address, "host", "")
         if self._complaints.is_new(host, why):  # the source port differs each time
             shown = place(host, getattr(address, "port", 0))
-            tell(_log.warn, "rejected connection on peer endpoint", remote_addr=shown, error=why)
+            log_event(_log.warn, "rejected connection on peer endpoint", remote_addr=shown, error=why)

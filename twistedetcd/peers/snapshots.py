@@ -18,13 +18,13 @@ from twisted.internet.protocol import Factory
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.checksum import crc32c
 from twistedetcd.errors import EtcdError, MemberError
 from twistedetcd.interfaces import IImage, IImageSink, IRaftReceiver
 from twistedetcd.peers.connection import Limits, Owner, PeerConnection, Refused
 from twistedetcd.peers.frames import FrameError, Hello, Kind, frame
-from twistedetcd.protocols.log_limit import Complaints
+from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.raft.types import Message
+from twistedetcd.util.checksum import crc32c
 from twistedetcd.wire import decode_message, encode_message
 
 PIECE_BYTES = 64 * 1024
@@ -190,7 +190,7 @@ class IncomingImage(Owner):
         self,
         receiver: IRaftReceiver,
         member: int,
-        complaints: Complaints,
+        complaints: LogLimiter,
         over: Callable[[IncomingImage], None],
     ) -> None:
         self._complaints = complaints

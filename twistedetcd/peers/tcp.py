@@ -27,16 +27,16 @@ from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import IPeerTransportFactory, PluginOption
 from twistedetcd.peers.connection import SILENCE_SECONDS
-from twistedetcd.peers.names import NamedEndpoint, Names
 from twistedetcd.peers.transport import PeerTransport
-from twistedetcd.protocols.addresses import SystemNames, address_problem
-from twistedetcd.protocols.admission import AdmittingFactory
-from twistedetcd.protocols.handshakes import PromptTLS
 from twistedetcd.protocols.tls import ClientTLS, TLSFileError, TLSOptions
+from twistedetcd.protocols.tls.addresses import SystemNames, address_problem
+from twistedetcd.protocols.tls.admission import AdmittingFactory
+from twistedetcd.protocols.tls.handshakes import PromptTLS
 from twistedetcd.protocols.yielding import GivingWay
 from twistedetcd.sockets.listening import listen, secured
+from twistedetcd.sockets.resolver import HostResolver, NamedEndpoint
 from twistedetcd.sockets.security import is_new, must_match, peer_options
-from twistedetcd.telling import tell
+from twistedetcd.util.log_events import log_event
 
 DIAL_SECONDS = 2.0
 """Connect timeout for one peer address."""
@@ -59,7 +59,7 @@ class TCPNetwork:
     def __init__(self, config: Config, reactor: Any) -> None:
         self._config = config
         self._reactor = reactor
-        self._names = Names(reactor)
+        self._names = HostResolver(reactor)
         self._tls = peer_options(config)
         self._dialing = ClientTLS(self._tls or TLSOptions(cert_file="", key_file=""))
         self._first_start = is_new(config)
@@ -98,7 +98,7 @@ class TCPNetwork:
         )
 
     def _refused(self, address: str, reason: str) -> None:
-        tell(self._log.warn, "rejected connection on peer endpoint", remote_addr=address, error=reason)
+        log_event(self._log.warn, "rejected connection on peer endpoint", remote_addr=address, error=reason)
 
     def _warn_san_mismatch(self, address: str, reason: str) -> None:
         self._log.warn(

@@ -48,12 +48,12 @@ from twistedetcd.peers.dialing import Line
 from twistedetcd.peers.frames import FrameError, Hello, Kind, Lane, frame
 from twistedetcd.peers.peer import Peer
 from twistedetcd.peers.port import PeerPortFactory
-from twistedetcd.peers.questions import Questions
+from twistedetcd.peers.rpc import PeerRPC
 from twistedetcd.peers.snapshots import IncomingImage, OutgoingImage
-from twistedetcd.protocols.log_limit import Complaints
+from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.protocols.yielding import GiveWay, keep_on
 from twistedetcd.raft.types import URGENT, Message, MessageType
-from twistedetcd.telling import place_of, tell
+from twistedetcd.util.log_events import log_event, place_of
 from twistedetcd.wire import decode_message, encode_entry_fields, encode_message
 
 REMOVED = "removed"
@@ -118,7 +118,7 @@ class PeerTransport(Owner):
         self._server = server
         self._limits = Limits(frame_bytes_max, silence_seconds)
         self._give_way = give_way
-        self._complaints = Complaints(clock)
+        self._complaints = LogLimiter(clock)
         self._receiver: IRaftReceiver | None = None
         self._peers: dict[int, Peer] = {}
         self._known: dict[int, tuple[str, ...]] = {}  # peers added before `start`
@@ -140,7 +140,7 @@ class PeerTransport(Owner):
             MemberError: A peer URL cannot be bound.
         """
         self._receiver = receiver
-        self._questions = Questions(self._clock, receiver)
+        self._questions = PeerRPC(self._clock, receiver)
         self._port = PeerPortFactory(self._clock, self, self.http, self._complaints)
         self._ports = self._network.listen(self._port)
         known, self._known = self._known, {}
@@ -386,7 +386,7 @@ class PeerTransport(Owner):
     def _log_duplicate_member(self, member: int, connection: PeerConnection) -> None:
         number = f"{member:x}"
         if self._complaints.is_new(number, "twin"):
-            tell(
+            log_event(
                 self._log.warn,
                 "two processes use the same member ID; check for a running copy of its data directory",
                 remote_peer_id=number,
@@ -450,23 +450,25 @@ class PeerTransport(Owner):
     def _established(self, peer: Peer) -> None:
         """Update a peer after a connection with it was opened."""
         number = f"{peer.member:x}"
-        tell(self._log.info, "established TCP streaming connection with remote peer", remote_peer_id=number)
+        log_event(
+            self._log.info, "established TCP streaming connection with remote peer", remote_peer_id=number
+        )
         if self._update_active(peer):
-            tell(self._log.info, "peer became active", peer_id=number)
+            log_event(self._log.info, "peer became active", peer_id=number)
 
     def _disconnected(self, peer: Peer, why: Refused | Failure) -> None:
         """Update a peer after a connection with it was lost."""
         number, error = f"{peer.member:x}", _text(why)
         if isinstance(why, Refused) and why.word in (BROKEN, UNREADABLE):
             peer.broke_off()
-        tell(
+        log_event(
             self._log.warn,
             "lost TCP streaming connection with remote peer",
             remote_peer_id=number,
             error=error,
         )
         if self._update_active(peer):
-            tell(
+            log_event(
                 self._log.warn,
                 "peer became inactive (message send to peer failed)",
                 peer_id=number,

@@ -13,11 +13,11 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.protocols import web
-from twistedetcd.protocols.calls import Call
-from twistedetcd.protocols.certificates import common_name
-from twistedetcd.protocols.keepalive import Lifetime, PingStrikes, Verdict
+from twistedetcd.protocols.grpc import web
+from twistedetcd.protocols.grpc.calls import Call
+from twistedetcd.protocols.http2.keepalive import Lifetime, PingStrikes, Verdict
 from twistedetcd.protocols.tcp import send_at_once
+from twistedetcd.protocols.tls.certificates import common_name
 from twistedetcd.protocols.writing import read_now, write_now
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ class GRPCProtocol(Protocol):
     _log = Logger()
     transport: Any  # a TCP or TLS transport: also an IConsumer and an IPushProducer
     rests_until: int | None = None
-    """See `twistedetcd.protocols.rounds.Rounds`."""
+    """See `twistedetcd.protocols.timeouts.TimeoutScheduler`."""
 
     def __init__(self, factory: ClientPortFactory) -> None:
         self._turn = factory.turn

@@ -14,7 +14,7 @@ TOLD_MAX = 1000
 """The most lines in that time, so that a party with ever new faults cannot fill the log."""
 
 
-class Complaints:
+class LogLimiter:
     """
     Remembers what was logged.
 

@@ -23,16 +23,16 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.protocols import grpc
 from twistedetcd.protocols.connection import GRPCProtocol
-from twistedetcd.protocols.counting import CallCounters
-from twistedetcd.protocols.framing import PREFACE, WAITING_BYTES_MAX
-from twistedetcd.protocols.keepalive import KeepalivePolicy
-from twistedetcd.protocols.log_limit import Complaints
-from twistedetcd.protocols.rounds import ROUND_SECONDS, Rounds
+from twistedetcd.protocols.grpc import server as grpc
+from twistedetcd.protocols.grpc.counting import CallCounters
+from twistedetcd.protocols.http2.framing import PREFACE, WAITING_BYTES_MAX
+from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
+from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.protocols.tcp import keep_alive
+from twistedetcd.protocols.timeouts import ROUND_SECONDS, TimeoutScheduler
 from twistedetcd.protocols.turn import Turn
-from twistedetcd.telling import place_of, tell
+from twistedetcd.util.log_events import log_event, place_of
 
 SNIFF_SECONDS = 10.0  # how long a client may take to say which protocol it speaks
 TLS_HANDSHAKE = b"\x16"  # the first byte of a client that expects TLS, and of no other
@@ -123,7 +123,7 @@ class ClientPortFactory(Factory):
             for each request over HTTP/2 that is no gRPC; without it nothing but gRPC is served.
         message_bytes_max: Largest gRPC request message.
         max_concurrent_streams: Per connection; announced when given.
-        terms: As for `twistedetcd.protocols.grpc.Connection`.
+        terms: As for `twistedetcd.protocols.grpc.server.Connection`.
         connections_max: Of both protocols; further ones are closed at once.
         keepalive: How long gRPC connections live.
         counters: Counts the gRPC calls.
@@ -167,8 +167,8 @@ class ClientPortFactory(Factory):
         self.connections: dict[GRPCProtocol, None] = {}
         self.undecided: dict[ClientPortProtocol, None] = {}
         self._check: IDelayedCall | None = None
-        self._rounds = Rounds(clock.seconds())
-        self._complaints = Complaints(clock)
+        self._rounds = TimeoutScheduler(clock.seconds())
+        self._complaints = LogLimiter(clock)
         self._unread_bytes_max = WAITING_BYTES_MAX  # of each connection
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
@@ -218,7 +218,7 @@ class ClientPortFactory(Factory):
         """Report a client that broke a rule of HTTP/2, once in a while."""
         if self._complaints.is_new(getattr(address, "host", ""), reason):
             words = "closed connection on client endpoint"
-            tell(self._log.warn, words, remote_addr=place_of(address), error=reason)
+            log_event(self._log.warn, words, remote_addr=place_of(address), error=reason)
 
     def _stop_checking(self) -> None:
         """Stop the rounds once the port is closed and no connection is left: until then deadlines count."""

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from typing import TypeAlias
 
-from twistedetcd.latency import Latency
+from twistedetcd.util.latency import Latency
 
 LONG_SECONDS = 0.001
 """A process that waited for us runs, and sleeps again, in a fraction of this.  If yielding takes longer on

@@ -16,13 +16,13 @@ from collections.abc import Sequence
 
 from twistedetcd.raft.acknowledged import entries_applied
 from twistedetcd.raft.admission import check_admission
-from twistedetcd.raft.alone import settle, take
 from twistedetcd.raft.changebytes import encode_change
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.errors import InvariantError
 from twistedetcd.raft.leader import propose_data
 from twistedetcd.raft.membership import apply_change
 from twistedetcd.raft.roles import step, tick
+from twistedetcd.raft.single_member import settle, take
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.status import Status, status_of
 from twistedetcd.raft.storagewrites import append_message, apply_message, saved_response

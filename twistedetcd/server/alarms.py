@@ -17,10 +17,10 @@ from twistedetcd.mvcc.pending import Pending
 from twistedetcd.pb.rpc_pb2 import AlarmRequest
 from twistedetcd.raft.types import NOBODY
 from twistedetcd.schema import FINISHED_COMPACT, META, SCHEDULED_COMPACT
-from twistedetcd.server.capabilities import Capabilities
-from twistedetcd.server.quota import Quota
+from twistedetcd.server.coordination.capabilities import Capabilities
+from twistedetcd.server.storage.quota import Quota
 from twistedetcd.server.wait import Waiter
-from twistedetcd.telling import tell
+from twistedetcd.util.log_events import log_event
 
 AGAIN_SECONDS = 5.0  # before an alarm that could not be raised is tried again
 
@@ -36,7 +36,7 @@ _UNDECIDED = (
 _Asking: TypeAlias = tuple[int, int, int]  # an action, a kind of alarm and a member
 
 
-class Alarming:
+class AlarmController:
     """
     One member's part in the alarms.
 
@@ -121,7 +121,7 @@ class Alarming:
         """Tell what all members see happen."""
         active = {(alarm.alarm, alarm.memberID) for alarm in self._alarms.active()}
         for kind, member in sorted(active - self._known):
-            tell(
+            log_event(
                 self._log.warn,
                 "alarm raised",
                 alarm=name_of(kind),
@@ -131,7 +131,7 @@ class Alarming:
         for kind, member in sorted(self._known - active):
             if kind == NOSPACE:
                 self._awaited_compaction = self._pending.get(META, SCHEDULED_COMPACT) or b""
-            tell(self._log.info, "alarm disarmed", alarm=name_of(kind), member_id=f"{member:x}")
+            log_event(self._log.info, "alarm disarmed", alarm=name_of(kind), member_id=f"{member:x}")
         self._known = active
 
 

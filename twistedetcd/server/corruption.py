@@ -22,10 +22,10 @@ from twistedetcd.cluster.alarms import CORRUPT
 from twistedetcd.errors import BadAnswerError, EtcdError, MemberError
 from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.pb.rpc_pb2 import HashKVResponse
-from twistedetcd.server.intake import Intake
-from twistedetcd.server.peers import Peers, read_number
+from twistedetcd.server.consensus.intake import Intake
+from twistedetcd.server.coordination.peers import Peers, read_number
 from twistedetcd.server.slices import Hashes
-from twistedetcd.telling import tell
+from twistedetcd.util.log_events import log_event
 
 ANSWER_SECONDS = 60.0  # to hash a gigabyte takes some
 HASH_KV = "hash-kv"
@@ -34,7 +34,7 @@ EVERYBODY = 0
 """The id in an alarm that is about no member in particular."""
 
 
-class Corruption:
+class CorruptionChecker:
     """
     One member's part in the comparison.
 
@@ -109,7 +109,7 @@ class Corruption:
         hashes = {self._id: own.hash, **{member: one.hash for member, one in others.items()}}
         members = 1 + len(list(self._others()))
         for member in differing(hashes, members):
-            tell(
+            log_event(
                 self._log.error,
                 "found hash mismatch",
                 revision=own.revision,
@@ -117,7 +117,7 @@ class Corruption:
                 member_id=f"{member:x}",
             )
             self._alarm(CORRUPT, member)
-        tell(self._log.info, "finished peer corruption check", number_of_peers_checked=len(others))
+        log_event(self._log.info, "finished peer corruption check", number_of_peers_checked=len(others))
         return len(hashes) == members
 
     async def check_own(self) -> None:
@@ -127,7 +127,7 @@ class Corruption:
         Raises:
             MemberError: It differs from some, and there is no majority of members that it agrees with.
         """
-        tell(self._log.info, "starting initial corruption check", local_member_id=f"{self._id:x}")
+        log_event(self._log.info, "starting initial corruption check", local_member_id=f"{self._id:x}")
         own, others = await self._hashes(0)
         alike = [member for member, one in others.items() if one.hash == own.hash]
         if len(alike) < len(others) and 2 * (1 + len(alike)) <= 1 + len(list(self._others())):
@@ -135,7 +135,7 @@ class Corruption:
                 f"{self._id:x} found data inconsistency with peers: its store differs at revision "
                 f"{own.revision}; remove this member, and add it again with an empty data directory"
             )
-        tell(
+        log_event(
             self._log.info,
             "initial corruption checking passed; no corruption",
             local_member_id=f"{self._id:x}",

@@ -33,14 +33,14 @@ from twistedetcd.errors import (
 )
 from twistedetcd.interfaces import ILessor
 from twistedetcd.pb.rpc_pb2 import LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest
-from twistedetcd.server.applying import Applying
-from twistedetcd.server.clustering import Clustering
-from twistedetcd.server.intake import Intake
-from twistedetcd.server.peers import read_number
-from twistedetcd.server.readindex import when_confirmed
+from twistedetcd.server.apply_loop import ApplyLoop
+from twistedetcd.server.consensus.intake import Intake
+from twistedetcd.server.consensus.readindex import when_confirmed
+from twistedetcd.server.coordination.clustering import Clustering
+from twistedetcd.server.coordination.peers import read_number
 from twistedetcd.server.slices import Slices
 from twistedetcd.server.wait import Waiter
-from twistedetcd.work import begin
+from twistedetcd.util.work import begin
 
 LOOK_SECONDS = 0.5  # how often the leader looks for leases that ended
 DUE_MAX = 500  # taken in one look, so that no more than a thousand end in a second
@@ -54,7 +54,7 @@ class LeaseContext(NamedTuple):
     """The components of the member that `Leases` works with."""
 
     intake: Intake
-    applying: Applying
+    apply_loop: ApplyLoop
     clustering: Clustering
     slices: Slices
     """Runs work that takes many reactor turns."""
@@ -167,7 +167,7 @@ class Leases:
             for lease_id in [lease_id for lease_id in self._ending if lease_id not in self.lessor]:
                 for renewal in self._ending.pop(lease_id):
                     renewal.renewed(0)
-        while self._waiting and not self._member.applying.behind:
+        while self._waiting and not self._member.apply_loop.behind:
             self._waiting.popleft()[1]()
 
     def sweep(self, now: float) -> None:
@@ -199,7 +199,7 @@ class Leases:
             raise NoLeaderError
         if not self._member.clustering.alone:
             self._member.intake.read(_go_on, _Asker(refuse), go_on)
-        elif self._member.applying.behind:
+        elif self._member.apply_loop.behind:
             self._waiting.append((self._clock.seconds() + APPLIED_SECONDS_MAX, go_on, refuse))
         else:
             go_on()
@@ -221,7 +221,7 @@ class Leases:
     def renew_at_once(self, lease_id: int) -> int | None:
         """Renew a lease if nobody has to be asked; returns its TTL, or ``None`` if only `renew` can do it."""
         member = self._member
-        if self.lessor.primary and member.clustering.alone and not member.applying.behind:
+        if self.lessor.primary and member.clustering.alone and not member.apply_loop.behind:
             return self.lessor.renew(lease_id, self._now())
         return None
 
@@ -240,7 +240,7 @@ class Leases:
         if self.here:
             # An entry may take longer to apply than a lease lasts.  So only the renewal of a lease that may
             # be about to be granted, or to be revoked, waits for it.
-            known = lease_id in self.lessor and lease_id != member.applying.revoking
+            known = lease_id in self.lessor and lease_id != member.apply_loop.revoking
             when = self._when_leading if known else self.when_applied
             when(lambda: self._renew(lease_id, renewal), lambda error: _refuse(renewal, error))
         else:
@@ -265,7 +265,7 @@ class Leases:
         if not lessor.primary:
             _refuse(renewal, NotPrimaryError())
             return
-        if lease_id == self._member.applying.revoking:
+        if lease_id == self._member.apply_loop.revoking:
             self.renew(lease_id, renewal)  # since a moment ago: wait until it is gone
             return
         ttl = lessor.renew(lease_id, now)

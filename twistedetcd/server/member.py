@@ -21,22 +21,22 @@ from twistedetcd.mvcc.store import Store
 from twistedetcd.mvcc.watch import Watches
 from twistedetcd.raft.changebytes import decode_change
 from twistedetcd.raft.types import ConfChange, Entry, Snapshot
-from twistedetcd.server.alarms import Alarming
-from twistedetcd.server.applying import Applying
-from twistedetcd.server.clustering import Clustering
-from twistedetcd.server.committer import Committer
-from twistedetcd.server.corruption import Corruption
-from twistedetcd.server.defragmentation import Defragmentation
-from twistedetcd.server.exchange import Exchange
-from twistedetcd.server.intake import Intake
+from twistedetcd.server.alarms import AlarmController
+from twistedetcd.server.apply_loop import ApplyLoop
+from twistedetcd.server.consensus.intake import Intake
+from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.coordination.clustering import Clustering
+from twistedetcd.server.corruption import CorruptionChecker
 from twistedetcd.server.leases import Leases
-from twistedetcd.server.quota import Quota
-from twistedetcd.server.raftnode import RaftNode
 from twistedetcd.server.readiness import Readiness
+from twistedetcd.server.request_latency import SlowRequestLog
 from twistedetcd.server.slices import CompactionQueue, Hashes, Slices
-from twistedetcd.server.snapshots import Snapshots
+from twistedetcd.server.storage.committer import Committer
+from twistedetcd.server.storage.defragmentation import Defragmentation
+from twistedetcd.server.storage.quota import Quota
+from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
+from twistedetcd.server.storage.snapshots import Snapshots
 from twistedetcd.server.streams import Streams
-from twistedetcd.server.times import LateAnswers
 from twistedetcd.server.watching import WatchDriver
 
 SWEEP_SECONDS = 0.1
@@ -64,7 +64,7 @@ class Storage(NamedTuple):
     """The components that maintain the backend."""
 
     committer: Committer
-    exchange: Exchange
+    exchange: SnapshotTransfer
     defragmentation: Defragmentation | None
     """``None`` if the host cannot replace the backend's files."""
     quota: Quota
@@ -78,10 +78,10 @@ class Consensus(NamedTuple):
 
     intake: Intake
     node: RaftNode
-    applying: Applying
+    apply_loop: ApplyLoop
     snapshots: Snapshots
     clustering: Clustering
-    late: LateAnswers
+    late: SlowRequestLog
 
 
 class Periodic(Protocol):
@@ -98,8 +98,8 @@ class Controllers(NamedTuple):
     """The components that react to time and to the member's state."""
 
     leases: Leases
-    alarming: Alarming
-    corruption: Corruption
+    alarm_controller: AlarmController
+    corruption: CorruptionChecker
     streams: Streams
     watching: WatchDriver
     periodic: Sequence[Periodic]
@@ -137,10 +137,10 @@ class EtcdServer:
         self.defragmentation, self.quota = storage.defragmentation, storage.quota
         self.compactions, self.hashes = storage.compactions, storage.hashes
         self._slow_reads = storage.slow_reads
-        self.intake, self.node, self.applying = consensus.intake, consensus.node, consensus.applying
+        self.intake, self.node, self.apply_loop = consensus.intake, consensus.node, consensus.apply_loop
         self.snapshots, self.clustering = consensus.snapshots, consensus.clustering
         self.late = consensus.late
-        self.leases, self.alarming = controllers.leases, controllers.alarming
+        self.leases, self.alarm_controller = controllers.leases, controllers.alarm_controller
         self.corruption, self.streams = controllers.corruption, controllers.streams
         self._controllers = controllers
         # Bound methods instead of wrappers, because every request passes through one of them.
@@ -154,9 +154,9 @@ class EtcdServer:
         self.node.on_leader.append(self.corruption.lead)
         self.node.on_follower += [self.leases.follow, self.corruption.stop]
         self.node.on_applied.append(self.leases.applied)
-        self.applying.on_applied += [self.watches.publish, self._readiness.check, self.committer.check]
-        self.applying.on_raft_entry.append(self._apply_raft_entry)
-        self.applying.on_caught_up.append(self.node.applied_to)
+        self.apply_loop.on_applied += [self.watches.publish, self._readiness.check, self.committer.check]
+        self.apply_loop.on_raft_entry.append(self._apply_raft_entry)
+        self.apply_loop.on_caught_up.append(self.node.applied_to)
         self.committer.on_committed.append(self._committed)
 
     def start(self) -> Deferred[None]:
@@ -197,10 +197,10 @@ class EtcdServer:
         """
         if self.intake.closed is not None:
             return self._stop()
-        return self.clustering.hand_over().addCallback(lambda _: self._stop())
+        return self.clustering.transfer_before_stop().addCallback(lambda _: self._stop())
 
     def _stop(self) -> Deferred[None]:
-        if self.applying.behind:
+        if self.apply_loop.behind:
             # The open batch may hold half of an entry. The next start replays all of it from the WAL.
             self.committer.give_up(Failure(StoppedError()))
         self._halt()
@@ -227,7 +227,7 @@ class EtcdServer:
         self.streams.end_all(error)
         self._controllers.watching.stop()
         self._slow_reads.stop()
-        self.applying.stop()
+        self.apply_loop.stop()
         self.compactions.stop()
         self.clustering.halt()
         self.corruption.stop()
@@ -261,12 +261,12 @@ class EtcdServer:
     @property
     def applied_index(self) -> int:
         """The index of the last applied entry."""
-        return self.applying.index
+        return self.apply_loop.index
 
     @property
     def applied_term(self) -> int:
         """The term of the last applied entry."""
-        return self.applying.term
+        return self.apply_loop.term
 
     def require_leader(self) -> None:
         """Raise `NoLeaderError` unless this member knows a leader."""
@@ -288,7 +288,7 @@ class EtcdServer:
         since = self.clock.seconds()
 
         def finished(result: T | Failure) -> T | Failure:
-            self.applying.times.read(since, requests)
+            self.apply_loop.times.read(since, requests)
             return result
 
         return self._slow_reads.run(work).addBoth(finished)
@@ -325,9 +325,9 @@ class EtcdServer:
         self.compactions.give_up()
         index, term = put_in_place()
         self.clustering.members_changed()
-        self.watches.begin_anew()
+        self.watches.reset()
         self._readiness.check()
-        self.applying.go_on(index, term)
+        self.apply_loop.go_on(index, term)
         self._resume_compaction()
 
     def _resume_compaction(self) -> None:
@@ -341,9 +341,9 @@ class EtcdServer:
         self.leases.sweep(now)
         self.intake.expire(now, self.clustering.too_late, self.late)
         self.clustering.expire(now)
-        self.applying.expire(now, TimeoutError())
+        self.apply_loop.expire(now, TimeoutError())
         if self._readiness.is_over:
-            self.alarming.disarm()
+            self.alarm_controller.disarm()
 
     def _apply_raft_entry(self, entry: Entry) -> None:
         """Apply a membership change, or the empty entry that begins a leader's term."""

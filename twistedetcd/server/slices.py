@@ -13,8 +13,8 @@ from twisted.python.failure import Failure
 
 from twistedetcd.errors import EtcdError, StoppedError, TooManyRequestsError
 from twistedetcd.interfaces import IKV, Work
-from twistedetcd.statistics import Histogram
-from twistedetcd.telling import seconds, tell
+from twistedetcd.util.log_events import log_event, seconds
+from twistedetcd.util.statistics import Histogram
 
 HASHES_MAX = 16  # hashes under way, each with a reader of the engine, beyond which more are refused
 
@@ -208,7 +208,9 @@ class CompactionQueue:
         self.finished_at = self._now()
         took = self.finished_at - began
         self.milliseconds.add(took * 1000)
-        tell(self._log.info, "finished scheduled compaction", compact_revision=revision, took=seconds(took))
+        log_event(
+            self._log.info, "finished scheduled compaction", compact_revision=revision, took=seconds(took)
+        )
 
     def idle(self) -> Deferred[None]:
         """

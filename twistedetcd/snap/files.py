@@ -14,9 +14,9 @@ from collections.abc import Iterator
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from twistedetcd.checksum import crc32c
 from twistedetcd.interfaces import IFiles, ISnapshotter
 from twistedetcd.raft.types import Snapshot
+from twistedetcd.util.checksum import crc32c
 from twistedetcd.wire import (
     SnapshotEnvelope,
     decode_snapshot,

@@ -18,7 +18,7 @@ from twistedetcd.snap.bbolt.reading import ImageFile
 from twistedetcd.snap.bbolt.writing import Image, measure
 from twistedetcd.snap.images import ImageFiles, Receiving
 from twistedetcd.snap.install import install, installing
-from twistedetcd.work import finish
+from twistedetcd.util.work import finish
 
 _ALL = 1 << 64  # an index above all others
 
@@ -64,7 +64,7 @@ class Images:
             finish(self.install(backend, index))
         self._files.purge(_ALL if backend.durable or index is None else index)
 
-    # See `twistedetcd.server.exchange.Images`.
+    # See `twistedetcd.server.storage.snapshot_transfer.Images`.
 
     def measure(self, view: IReadTransaction) -> Work[IImage]:
         """Make an image of what a view shows; the image closes the view in the end."""

@@ -15,8 +15,8 @@ from twisted.internet.interfaces import IListeningPort, IProtocolFactory
 
 from twistedetcd.config import Address
 from twistedetcd.errors import MemberError
-from twistedetcd.protocols.handshakes import SecureFactory
 from twistedetcd.protocols.tls import ServerTLS, TLSFileError, TLSOptions
+from twistedetcd.protocols.tls.handshakes import SecureFactory
 
 SOCKET_MODE = 0o755
 """File mode of Unix sockets: only the owner may connect, as with etcd under the usual umask."""

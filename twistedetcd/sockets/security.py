@@ -16,8 +16,8 @@ from twisted.logger import Logger
 
 from twistedetcd.config import Address, Config
 from twistedetcd.config.ciphers import CIPHER_SUITES
-from twistedetcd.protocols.certificates import TLSFileError, read_certificates, read_key
 from twistedetcd.protocols.tls import TLSOptions
+from twistedetcd.protocols.tls.certificates import TLSFileError, read_certificates, read_key
 
 YEAR_DAYS = 365
 LAST_DAY = datetime.max  # the latest possible certificate expiry

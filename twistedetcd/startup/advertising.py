@@ -19,7 +19,7 @@ from twisted.logger import Logger
 
 from twistedetcd.config import Config, address
 from twistedetcd.config.flagtable import PEER_URL
-from twistedetcd.telling import tell
+from twistedetcd.util.log_events import log_event
 
 ROUTES = "/proc/net/route"
 """Linux's IPv4 routing table; addresses are hexadecimal, in host byte order."""
@@ -50,9 +50,9 @@ def with_address(config: Config, find: Callable[[], str]) -> Config:
     try:
         host = find()
     except OSError as error:
-        tell(_log.info, "failed to detect default host", error=str(error))
+        log_event(_log.info, "failed to detect default host", error=str(error))
         return config
-    tell(_log.info, "detected default host for advertise", host=host)
+    log_event(_log.info, "detected default host for advertise", host=host)
     listening = address(config.listen_peer_urls[0])
     urls = (f"{'https' if listening.tls else 'http'}://{host}:{listening.port}",)
     cluster = MappingProxyType({config.name: urls}) if named else config.initial_cluster

@@ -15,13 +15,13 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.api.audit import Audit, JSONLines, in_debug_log
-from twistedetcd.api.identity import Identity, Tokens
-from twistedetcd.api.limits import UserLimits
+from twistedetcd.api.interceptors.audit import Audit, JSONLines, in_debug_log
+from twistedetcd.api.interceptors.rate_limit import UserLimits
 from twistedetcd.api.methods import methods
-from twistedetcd.api.passwords import Passwords
-from twistedetcd.api.tokens import SignedTokens, SimpleTokens
-from twistedetcd.api.watch import WatchOptions
+from twistedetcd.api.rpc.watch import WatchOptions
+from twistedetcd.api.security.identity import Identity, Tokens
+from twistedetcd.api.security.passwords import Passwords
+from twistedetcd.api.security.tokens import SignedTokens, SimpleTokens
 from twistedetcd.apply.alarmed import CappedApplier, CorruptApplier
 from twistedetcd.apply.auth import AuthApplier
 from twistedetcd.apply.chain import Chain, Link
@@ -51,34 +51,34 @@ from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import Message, Snapshot
-from twistedetcd.server.alarms import Alarming
-from twistedetcd.server.applying import Applying
-from twistedetcd.server.autocompaction import AutoCompaction, Retention
+from twistedetcd.server.alarms import AlarmController
+from twistedetcd.server.apply_loop import ApplyLoop
 from twistedetcd.server.bootstrap import read_mark
-from twistedetcd.server.capabilities import SavedReplies
-from twistedetcd.server.clocks import Clocks
-from twistedetcd.server.clustering import Clustering, Options
-from twistedetcd.server.committer import Committer
-from twistedetcd.server.corruption import Corruption
-from twistedetcd.server.defragmentation import Defragmentation
-from twistedetcd.server.exchange import Exchange
-from twistedetcd.server.intake import Conditions, Intake
+from twistedetcd.server.consensus.intake import Conditions, Intake
+from twistedetcd.server.consensus.proposal_check import checked_proposal
+from twistedetcd.server.consensus.proposals import Proposals
+from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.consensus.readindex import ReadIndex
+from twistedetcd.server.coordination.capabilities import SavedReplies
+from twistedetcd.server.coordination.clocks import Clocks
+from twistedetcd.server.coordination.clustering import Clustering, Options
+from twistedetcd.server.coordination.peers import Peers
+from twistedetcd.server.corruption import CorruptionChecker
 from twistedetcd.server.leases import LeaseContext, Leases
 from twistedetcd.server.member import Consensus, Controllers, EtcdServer, Periodic, State, Storage
-from twistedetcd.server.peers import Peers
-from twistedetcd.server.proposal_check import checked_proposal
-from twistedetcd.server.proposals import Proposals
-from twistedetcd.server.quota import Quota
-from twistedetcd.server.raftnode import RaftNode
-from twistedetcd.server.readindex import ReadIndex
+from twistedetcd.server.request_latency import ApplyTimes, SlowRequestLog
 from twistedetcd.server.slices import CompactionQueue, Hashes, Slices
-from twistedetcd.server.snapshots import Snapshots
+from twistedetcd.server.storage.autocompaction import AutoCompaction, Retention
+from twistedetcd.server.storage.committer import Committer
+from twistedetcd.server.storage.defragmentation import Defragmentation
+from twistedetcd.server.storage.quota import Quota
+from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
+from twistedetcd.server.storage.snapshots import Snapshots
 from twistedetcd.server.streams import Streams
-from twistedetcd.server.times import ApplyTimes, LateAnswers
 from twistedetcd.server.watching import WatchDriver
+from twistedetcd.startup.applier_plugins import ApplierPlugins
 from twistedetcd.startup.disk import Disk
 from twistedetcd.startup.host import Host
-from twistedetcd.startup.links import Links
 
 FIRST_IDS = 1 << 47  # the first id after a start is below this: half of the range is left to count up in
 GRPC_OVERHEAD_BYTES = 512 * 1024  # what a request message may be larger than an entry
@@ -110,8 +110,8 @@ class Assembly:
     def __init__(self, config: Config, host: Host, closers: list[Callable[[], object]]) -> None:
         self._config = config
         self._host = host
-        self._appliers = Links(config.applier)
-        self.turn = Turn(host.clock, host.lone_polls, host.give_way)
+        self._appliers = ApplierPlugins(config.applier)
+        self.turn = Turn(host.clock, host.busy_polls, host.give_way)
         self.disk: Disk = Disk(
             config,
             host.files,
@@ -164,12 +164,13 @@ class Assembly:
         clock, committer = self._host.clock, self._committer()
         exchange, slow_reads = self._exchange(committer), Slices(clock)
         compacting = Slices(clock, self._config.compaction_sleep_interval_seconds)
+        compactions = CompactionQueue(compacting, self._failed, clock.seconds)
         return Storage(
             committer=committer,
             exchange=exchange,
-            defragmentation=self._defragmentation(committer, exchange),
+            defragmentation=self._defragmentation(committer, exchange, compactions),
             quota=self._quota(),
-            compactions=CompactionQueue(compacting, self._failed, clock.seconds),
+            compactions=compactions,
             hashes=Hashes(slow_reads, self.disk.store, clock.seconds),
             slow_reads=slow_reads,
         )
@@ -190,9 +191,9 @@ class Assembly:
             operations_max=self._batch_limit(),
         )
 
-    def _exchange(self, committer: Committer) -> Exchange:
+    def _exchange(self, committer: Committer) -> SnapshotTransfer:
         host, disk = self._host, self.disk
-        return Exchange(
+        return SnapshotTransfer(
             backend=disk.backend,
             committer=committer,
             images=disk.images,
@@ -212,11 +213,11 @@ class Assembly:
         config, clock, disk, turn = self._config, self._host.clock, self.disk, self.turn
         raft, raft_log = disk.raft(self._host.draw)
         applied = disk.mark.index, disk.mark.term
-        late = LateAnswers(request_timeout_seconds(config), config.warning_unary_request_duration_seconds)
+        late = SlowRequestLog(request_timeout_seconds(config), config.warning_unary_request_duration_seconds)
         times = ApplyTimes(clock.seconds, config.warning_apply_duration_seconds)
         intake = self._intake(raft, storage.quota, late)
         chain = self._chain(state, storage)
-        applying = Applying(clock, intake.proposals, chain, applied, times, self._failed, late)
+        apply_loop = ApplyLoop(clock, intake.proposals, chain, applied, times, self._failed, late)
         peers = self._peers(raft, storage.exchange)
         node = RaftNode(
             clock=clock,
@@ -224,20 +225,22 @@ class Assembly:
             storage=raft_log,
             wal=disk.wal,
             tick_seconds=config.tick_seconds,
-            apply=applying.apply,
+            apply=apply_loop.apply,
             failed=self._failed,
             intake=intake,
             catch_up_entries=config.snapshot_catchup_entries,
-            peers=_RaftPeers(peers, storage.exchange, applying),
+            peers=_RaftPeers(peers, storage.exchange, apply_loop),
             applied=applied,
         )
         turn.before_writing(node.flush)
         node.on_applied.append(turn.write_out)
-        applying.on_applied.append(lambda: turn.answered(bool(state.watches.count)))
+        apply_loop.on_applied.append(lambda: turn.answered(bool(state.watches.count)))
         clustering = Clustering(clock, disk.cluster, node, peers, self._cluster_options(state))
-        return Consensus(intake, node, applying, self._snapshots(node, clustering, storage), clustering, late)
+        return Consensus(
+            intake, node, apply_loop, self._snapshots(node, clustering, storage), clustering, late
+        )
 
-    def _intake(self, raft: RawNode, quota: Quota, late: LateAnswers) -> Intake:
+    def _intake(self, raft: RawNode, quota: Quota, late: SlowRequestLog) -> Intake:
         now, timeout_seconds = self._host.clock.seconds, request_timeout_seconds(self._config)
         # Random, not the time of day: with a clock set back, an old entry could be taken for a new request.
         first_id = (raft.id & 0xFFFF) << 48 | self._host.draw(FIRST_IDS)
@@ -245,7 +248,7 @@ class Assembly:
             quota=quota,
             auth=self.disk.auth,
             is_learner=lambda: self.member.learner,
-            is_overloaded=lambda: self.member.pending.full or self.member.applying.full,
+            is_overloaded=lambda: self.member.pending.full or self.member.apply_loop.full,
             is_leader_lost=lambda: self.member.clustering.leader_lost,
             deadline=lambda: now() + timeout_seconds,
         )
@@ -273,7 +276,7 @@ class Assembly:
             listeners.append(chain.rebuild)
         return chain
 
-    def _peers(self, raft: RawNode, exchange: Exchange) -> Peers:
+    def _peers(self, raft: RawNode, exchange: SnapshotTransfer) -> Peers:
         cluster, bytes_max = self.disk.cluster, self._config.max_request_bytes
         return Peers(
             clock=self._host.clock,
@@ -330,8 +333,8 @@ class Assembly:
         config, clock = self._config, self._host.clock
         intake, clustering = consensus.intake, consensus.clustering
         election_seconds = config.election_timeout_ms / 1000
-        context = LeaseContext(intake, consensus.applying, clustering, storage.slow_reads, self._failed)
-        alarming = Alarming(
+        context = LeaseContext(intake, consensus.apply_loop, clustering, storage.slow_reads, self._failed)
+        alarm_controller = AlarmController(
             clock.seconds,
             state.identity.id,
             state.alarms,
@@ -351,23 +354,25 @@ class Assembly:
             leases=Leases(
                 clock, self.disk.lessor, context, election_seconds, request_timeout_seconds(config)
             ),
-            alarming=alarming,
-            corruption=self._corruption(storage.hashes, consensus, alarming),
+            alarm_controller=alarm_controller,
+            corruption=self._corruption(storage.hashes, consensus, alarm_controller),
             streams=Streams(clock, lambda: bool(consensus.node.raft.lead), election_seconds),
             watching=WatchDriver(clock, state.watches, self._failed),
             periodic=periodic,
             failed=self._host.failed,
         )
 
-    def _corruption(self, hashes: Hashes, consensus: Consensus, alarming: Alarming) -> Corruption:
+    def _corruption(
+        self, hashes: Hashes, consensus: Consensus, alarm_controller: AlarmController
+    ) -> CorruptionChecker:
         config, clustering = self._config, consensus.clustering
-        corruption = Corruption(
+        corruption = CorruptionChecker(
             self._host.clock,
             hashes,
             consensus.intake,
             clustering.peers,
             clustering.others,
-            alarming.activate,
+            alarm_controller.activate,
             lambda: self.disk.store.compact_revision,
         )
         if config.corrupt_check_time_seconds > 0:
@@ -422,7 +427,9 @@ class Assembly:
             self._log.warn("address space is limited; lowering the quota to {quota} bytes", quota=stated)
         return Quota(bytes_max, config.max_request_bytes, pending.size_in_use_bytes, stated)
 
-    def _defragmentation(self, committer: Committer, exchange: Exchange) -> Defragmentation | None:
+    def _defragmentation(
+        self, committer: Committer, exchange: SnapshotTransfer, compactions: CompactionQueue
+    ) -> Defragmentation | None:
         host, disk = self._host, self.disk
         make = host.replacement
         if make is None:
@@ -431,8 +438,8 @@ class Assembly:
             backend=disk.backend,
             pending=disk.pending,
             committer=committer,
-            compacted=self.member.compactions.idle,
-            replacement=lambda: make(disk.engine_directory),
+            compacted=compactions.idle,
+            replacement=lambda: make(disk.backend_directory),
             alone=exchange.alone,
             run_in_writer=host.run_in_writer,
             run_in_worker=host.run_in_worker,
@@ -486,10 +493,10 @@ class Assembly:
 
 
 class _RaftPeers:
-    """Adapts three components to `twistedetcd.server.raftnode.Peers`."""
+    """Adapts three components to `twistedetcd.server.consensus.raftnode.Peers`."""
 
-    def __init__(self, peers: Peers, exchange: Exchange, applying: Applying) -> None:
-        self._peers, self._exchange, self._applying = peers, exchange, applying
+    def __init__(self, peers: Peers, exchange: SnapshotTransfer, apply_loop: ApplyLoop) -> None:
+        self._peers, self._exchange, self._apply_loop = peers, exchange, apply_loop
 
     def send(self, messages: Sequence[Message]) -> None:
         self._peers.send(messages)
@@ -502,7 +509,7 @@ class _RaftPeers:
         return self._exchange.keep(snapshot)
 
     def install(self, snapshot: Snapshot) -> Deferred[None]:
-        self._applying.hold()
+        self._apply_loop.hold()
         return self._exchange.install(snapshot)
 
 

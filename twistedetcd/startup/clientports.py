@@ -18,21 +18,21 @@ from twisted.web.resource import IResource
 from zope.interface import implementer
 
 from twistedetcd.api.calls import terms
-from twistedetcd.api.gateway.resource import Gateway
-from twistedetcd.api.http import scraped_site, site
+from twistedetcd.api.http.cors import OriginPolicy
+from twistedetcd.api.http.gateway.resource import Gateway
+from twistedetcd.api.http.routes import scraped_site, site
 from twistedetcd.api.metrics.calls import label
-from twistedetcd.api.visitors import Visitors
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
-from twistedetcd.protocols.calls import Method
-from twistedetcd.protocols.counting import CallCounters
-from twistedetcd.protocols.keepalive import KeepalivePolicy
+from twistedetcd.protocols.grpc.calls import Method
+from twistedetcd.protocols.grpc.counting import CallCounters
+from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.port import ClientPortFactory
 from twistedetcd.protocols.writing import hang_up
 from twistedetcd.sockets.listening import listen, secured
 from twistedetcd.sockets.security import client_options
 from twistedetcd.startup.assembly import GRPC_OVERHEAD_BYTES, Assembly
-from twistedetcd.telling import place, tell
+from twistedetcd.util.log_events import log_event, place
 
 RESERVED_FILES = 150  # file descriptors that clients may not use up: for the log, the backend, the peers
 DRAIN_POLL_SECONDS = 0.05
@@ -112,7 +112,7 @@ class ClientPorts:
             counters,
             config.feature_gates,
             gateway,
-            Visitors(config.cors, config.host_whitelist),
+            OriginPolicy(config.cors, config.host_whitelist),
             config.enable_pprof or config.log_level == "debug",
             measured,
             pages,
@@ -146,13 +146,13 @@ class ClientPorts:
             secure = self._with_tls(self.scrapers)
             self.metrics = listen(reactor, config.metrics_addresses, self.scrapers, secure, LISTEN_BACKLOG)
             for url in config.listen_metrics_urls:
-                tell(self._log.info, "serving metrics", address=url)
+                log_event(self._log.info, "serving metrics", address=url)
 
     def _with_tls(self, factory: IProtocolFactory) -> IProtocolFactory | None:
         return secured(self._reactor, factory, client_options(self._config), self._refused)
 
     def _refused(self, address: str, reason: str) -> None:
-        tell(self._log.warn, "rejected connection on client endpoint", remote_addr=address, error=reason)
+        log_event(self._log.warn, "rejected connection on client endpoint", remote_addr=address, error=reason)
 
     def listen(self, kept: Sequence[socket]) -> None:
         """
@@ -178,7 +178,7 @@ class ClientPorts:
             where, shown = address.path or f"{host}:{port}", address.path or place(host, port)
             self._log.info("ready to serve client requests on {address}", address=where)
             words = "securely" if tls else "insecurely; this is strongly discouraged!"
-            tell(self._log.info, f"serving client traffic {words}", traffic="grpc+http", address=shown)
+            log_event(self._log.info, f"serving client traffic {words}", traffic="grpc+http", address=shown)
 
     async def listen_at(self, endpoints: Sequence[str]) -> None:
         """

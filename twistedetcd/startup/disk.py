@@ -51,15 +51,15 @@ from twistedetcd.server.bootstrap import (
     read_mark,
     restarted_raft,
 )
-from twistedetcd.server.forcing import force_new_cluster
+from twistedetcd.server.force_new_cluster import force_new_cluster
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.snap.stores import Images
-from twistedetcd.startup.founding import Entrance, found
-from twistedetcd.startup.logs import log_of
+from twistedetcd.startup.initial_cluster import JoinInfo, initial_cluster_of
+from twistedetcd.startup.wal_selection import log_of
+from twistedetcd.util.work import SLICE_KEYS, finish
 from twistedetcd.wal.log import BUSY_SECONDS, BUSY_SYNC_SECONDS
 from twistedetcd.wal.opening import LogOptions, make_directory
 from twistedetcd.wire import Metadata, decode_metadata, encode_metadata
-from twistedetcd.work import SLICE_KEYS, finish
 
 CHECKPOINT_SECONDS = 300.0  # how often the remaining TTL of a long lease is recorded, if at all
 STAGING_DIRECTORY = "member.unfinished"
@@ -111,7 +111,7 @@ class Disk:
         open_backend: Callable[[str], IBackend],
         log_options: Callable[[str], LogOptions],
         closers: list[Callable[[], object]],
-        joined: Entrance | None = None,
+        joined: JoinInfo | None = None,
     ) -> None:
         self._config = config
         self._files = files
@@ -156,7 +156,7 @@ class Disk:
             self._create_log()
 
     @property
-    def engine_directory(self) -> str:
+    def backend_directory(self) -> str:
         """Where the engine is."""
         return self._snap_dir
 
@@ -300,9 +300,10 @@ class Disk:
         except (ValueError, DecodeError) as error:
             raise MemberError(f"the backend in {self._snap_dir} is damaged: {error}") from error
 
-    def read_anew(self) -> Work[Callable[[], tuple[int, int]]]:
+    def reload(self) -> Work[Callable[[], tuple[int, int]]]:
         """
-        Read the store that a snapshot has put into the backend; see `twistedetcd.server.exchange.Replica`.
+        Read the store that a snapshot has put into the backend; see
+        `twistedetcd.server.storage.snapshot_transfer.Replica`.
 
         Raises:
             BackendError: The store does not read back; the backend is damaged.
@@ -355,7 +356,7 @@ class Disk:
             recovered is None or not recovered.hard_state.term
         ):
             # A founder's first save has a term; if that save is lost, nothing has happened yet.
-            founding = found(self._config)
+            founding = initial_cluster_of(self._config)
             if self.identity != (founding.ourselves.id, founding.cluster_id):
                 raise MemberError(
                     f"the log in {self._wal_dir} is empty, and that of member {number:x}, which these flags "
@@ -388,9 +389,9 @@ def must_join(config: Config, files: IFiles) -> bool:
     return config.initial_cluster_state == "existing" and is_new(config, files)
 
 
-def _entrance(config: Config, joined: Entrance | None) -> Entrance:
+def _entrance(config: Config, joined: JoinInfo | None) -> JoinInfo:
     if config.initial_cluster_state == "new":
-        return found(config)
+        return initial_cluster_of(config)
     if joined is None:
         raise MemberError("--initial-cluster-state=existing, but the members of that cluster are not known")
     return joined

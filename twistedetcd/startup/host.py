@@ -9,8 +9,8 @@ from twisted.internet.defer import execute
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from twistedetcd.api.audit import Log
-from twistedetcd.api.identity import Identity
+from twistedetcd.api.interceptors.audit import Log
+from twistedetcd.api.security.identity import Identity
 from twistedetcd.interfaces import (
     IBackend,
     ICallLink,
@@ -19,9 +19,9 @@ from twistedetcd.interfaces import (
     RunInThread,
 )
 from twistedetcd.protocols.yielding import GiveWay, keep_on
-from twistedetcd.server.defragmentation import Replacement
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.startup.founding import Entrance
+from twistedetcd.server.storage.defragmentation import Replacement
+from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.wal.opening import LogOptions
 
 
@@ -57,11 +57,11 @@ class Host:
     """Carries messages to the other members."""
     failed: Callable[[Failure], None]
     """Called when the member had to stop by itself."""
-    joined: Entrance | None = None
+    joined: JoinInfo | None = None
     """The member's place in the cluster that it joins; see `twistedetcd.startup.disk.must_join`."""
     replacement: Callable[[str], Replacement] | None = None
     """Makes a new engine beside the one in a directory, for a defragmentation."""
-    lone_polls: int = 0
+    busy_polls: int = 0
     """As ``polls`` of `Turn`."""
     run_in_hasher: RunInThread = execute
     """Runs what takes a core for long: the hashes of passwords."""

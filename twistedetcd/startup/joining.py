@@ -22,10 +22,16 @@ from twistedetcd.cluster.version import Version, check_joinable
 from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import IFiles
-from twistedetcd.protocols.pages import Page, UnreachedError
+from twistedetcd.protocols.http1.client import Page, UnreachedError
 from twistedetcd.startup.advertising import tells_no_address
 from twistedetcd.startup.disk import is_new
-from twistedetcd.startup.founding import Entrance, check_new, check_same_cluster, found, join
+from twistedetcd.startup.initial_cluster import (
+    JoinInfo,
+    check_new,
+    check_same_cluster,
+    initial_cluster_of,
+    join,
+)
 
 ANSWER_SECONDS = 3.0
 """
@@ -49,7 +55,7 @@ def must_ask(config: Config, files: IFiles) -> bool:
     return (joins or others or discovers or tells_no_address(config)) and is_new(config, files)
 
 
-async def enter(config: Config, get: Get, clock: IReactorTime) -> Entrance | None:
+async def enter(config: Config, get: Get, clock: IReactorTime) -> JoinInfo | None:
     """
     Query the other members and validate the configuration before a member's first start.
 
@@ -74,7 +80,7 @@ async def enter(config: Config, get: Get, clock: IReactorTime) -> Entrance | Non
 
 async def _check_bootstrap(config: Config, get: Get, clock: IReactorTime) -> None:
     """Refuse to bootstrap if a peer belongs to another cluster or knows this member as already started."""
-    founding = found(config)
+    founding = initial_cluster_of(config)
     get = _with_timeout(get, clock)
 
     async def ask(urls: Sequence[str]) -> None:
@@ -89,7 +95,7 @@ async def _check_bootstrap(config: Config, get: Get, clock: IReactorTime) -> Non
     await _all([ask(urls) for urls in _others(config)])
 
 
-async def _join(config: Config, get: Get, clock: IReactorTime) -> Entrance:
+async def _join(config: Config, get: Get, clock: IReactorTime) -> JoinInfo:
     try:
         members, number = await _members([url for urls in _others(config) for url in urls], get)
     except UnreachedError as error:

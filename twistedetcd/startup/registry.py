@@ -32,7 +32,7 @@ from twistedetcd.errors import AuthFailedError, Code, ConfigError, EtcdError, Me
 from twistedetcd.interfaces import IChannel
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest, WatchCreateRequest, WatchRequest
 from twistedetcd.protocols.tls import TLSFileError, TLSOptions
-from twistedetcd.telling import tell
+from twistedetcd.util.log_events import log_event
 
 PREFIX = "/_etcd/registry"
 DOUBLINGS_MAX = 8
@@ -47,7 +47,8 @@ async def register(config: Config, dial: Dial, clock: IReactorTime) -> Config:
     """
     Register with the discovery service and wait indefinitely for the other initial members.
 
-    Call this before `twistedetcd.startup.founding`, only if ``discovery_token`` is set and there is no WAL.
+    Call this before `twistedetcd.startup.initial_cluster`, only if ``discovery_token`` is set and there is no
+    WAL.
     A member that is already registered resumes waiting.
 
     Args:
@@ -139,10 +140,10 @@ class _Registration:
             except AuthFailedError as error:
                 raise _refusal(error.message) from error
             except EtcdError as error:
-                tell(_log.warn, "failed to query the discovery service", error=str(error))
+                log_event(_log.warn, "failed to query the discovery service", error=str(error))
             self._failures += 1
             pause = 2.0 ** min(self._failures, DOUBLINGS_MAX)
-            tell(_log.warn, "retry connecting to discovery service", backoff=f"{pause:g}s")
+            log_event(_log.warn, "retry connecting to discovery service", backoff=f"{pause:g}s")
             await deferLater(self._clock, pause)
 
     async def _wait(self) -> list[str]:
@@ -161,7 +162,7 @@ class _Registration:
                 continue
             if len(first) == size:
                 return list(first.values())
-            tell(
+            log_event(
                 _log.info,
                 "waiting for peers from discovery service",
                 cluster_size=size,
@@ -231,7 +232,7 @@ class _Registration:
                     f"discovery: found two members with the same name: {min(twice)}; use a new token"
                 )
             founders |= own
-        tell(_log.info, "discovery joined cluster successfully", cluster=",".join(values))
+        log_event(_log.info, "discovery joined cluster successfully", cluster=",".join(values))
         return dataclasses.replace(
             self._config,
             initial_cluster=MappingProxyType(

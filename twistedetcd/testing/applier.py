@@ -79,7 +79,7 @@ def requests_of_all_kinds() -> list[Request]:
         failure=[RequestOp(request_delete_range=DeleteRangeRequest(key=b"a", range_end=b"z"))],
     )
     empty = []
-    for kind in sorted(kinds.CARRIED_OUT):
+    for kind in sorted(kinds.SUPPORTED_KINDS):
         internal = InternalRaftRequest()
         getattr(internal, kind).SetInParent()
         empty.append(decode(internal.SerializeToString()))

@@ -41,7 +41,7 @@ from twistedetcd.pb.rpc_pb2 import (
     WatchResponse,
 )
 from twistedetcd.pb.services import METHODS
-from twistedetcd.protocols.calls import Call, Method
+from twistedetcd.protocols.grpc.calls import Call, Method
 
 if TYPE_CHECKING:
     from twisted.trial.unittest import SynchronousTestCase as _Case
@@ -63,7 +63,7 @@ LARGE_BYTES = 3 << 20
 
 class Served:
     """
-    The server side of one RPC; for streaming RPCs, also its `twistedetcd.protocols.calls.Receiver`.
+    The server side of one RPC; for streaming RPCs, also its `twistedetcd.protocols.grpc.calls.Receiver`.
 
     Attributes:
         path: The gRPC method path.

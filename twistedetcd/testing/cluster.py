@@ -28,7 +28,7 @@ from twistedetcd.api.calls import terms
 from twistedetcd.client.channel import NetworkChannel
 from twistedetcd.client.client import EtcdClient
 from twistedetcd.client.dialing import Dialer, Target
-from twistedetcd.protocols.keepalive import KeepalivePolicy
+from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.port import ClientPortFactory
 from twistedetcd.testing.memorynet import MemoryEndpoint, MemoryNetwork
 from twistedetcd.testing.simulation.cluster import Cluster, founding_configs

@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from twistedetcd.varint import varint
+from twistedetcd.util.varint import varint
 
 M = TypeVar("M", bound=Message)
 

@@ -18,12 +18,12 @@ from zope.interface import implementer
 
 from twistedetcd.errors import WALClosedError
 from twistedetcd.interfaces import IBoundedWAL, IFile, IFiles, ILogObservatory, Recovered, RunInThread
-from twistedetcd.latency import Latency
 from twistedetcd.raft.types import ConfState, Entry, HardState
-from twistedetcd.statistics import disk_times
-from twistedetcd.telling import seconds, tell
+from twistedetcd.util.latency import Latency
+from twistedetcd.util.log_events import log_event, seconds
+from twistedetcd.util.statistics import disk_times
 from twistedetcd.wal.opening import LogOptions, Segment, create_log, open_log, recover
-from twistedetcd.wal.reading import Reading
+from twistedetcd.wal.reading import WALReader
 from twistedetcd.wal.record import ENTRY, SNAPSHOT, STATE, encode_head, encode_records
 from twistedetcd.wal.segments import NextSegment, SegmentName, remove_segments
 from twistedetcd.wire import SnapshotRecord, encode_entries, encode_hard_state, encode_snapshot_record
@@ -75,7 +75,7 @@ class SegmentedWAL:
         # Whether ``_state`` is newer than what was written.
         self._state_owed = False
         # Set from open() until read_all().
-        self._reading: Reading | None = None
+        self._reading: WALReader | None = None
         self._busy = False
         self._closed = False
         self.entry_bytes = 0
@@ -136,7 +136,7 @@ class SegmentedWAL:
         wal._released = released
         wal._older_bytes = sum(size for _, size in released)
         wal._older_bytes += sum(segment.file.size() for segment in segments[:-1])
-        wal._reading = Reading(snapshot_index, snapshot_term)
+        wal._reading = WALReader(snapshot_index, snapshot_term)
         wal._reading.applied_bytes = options.applied_bytes
         return wal
 
@@ -320,7 +320,7 @@ class SegmentedWAL:
         self.sync_seconds.add(waited)
         self._latency.took(waited, synced)
         if waited > SLOW_SYNC_SECONDS:
-            tell(
+            log_event(
                 self._log.warn,
                 "slow fdatasync",
                 took=seconds(waited),

@@ -12,7 +12,7 @@ from twisted.logger import Logger
 
 from twistedetcd.errors import WALError
 from twistedetcd.interfaces import IFile, IFiles, Recovered, RunInThread
-from twistedetcd.wal.reading import Reading
+from twistedetcd.wal.reading import WALReader
 from twistedetcd.wal.record import SNAPSHOT, encode_head
 from twistedetcd.wal.scanner import WINDOW_BYTES
 from twistedetcd.wal.segments import (
@@ -176,7 +176,7 @@ def open_log(
 
 
 def recover(
-    files: IFiles, directory: str, segments: Sequence[Segment], reading: Reading, segment_bytes: int
+    files: IFiles, directory: str, segments: Sequence[Segment], reading: WALReader, segment_bytes: int
 ) -> tuple[Recovered, Tail]:
     """
     Read locked segments; cut off a torn end, once, and leave zeros after what is whole.  Durable on return.

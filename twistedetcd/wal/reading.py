@@ -22,7 +22,7 @@ _ENTRY_TYPES = frozenset(map(int, EntryType))
 _TERM_JUMP_MAX = 1 << 32  # more elections than there ever were; a vote, misread as a term, is above it
 
 
-class Reading:
+class WALReader:
     """Gathers what the records of consecutive segments say, by the rules of replay."""
 
     def __init__(self, snapshot_index: int, snapshot_term: int) -> None:
@@ -241,7 +241,7 @@ def verify(files: IFiles, directory: str, snapshot_index: int = 0, snapshot_term
         WALError: A segment is missing.
     """
     names = segments_from(segments_in(files, directory), snapshot_index, directory)
-    reading = Reading(snapshot_index, snapshot_term)
+    reading = WALReader(snapshot_index, snapshot_term)
     for name in names:
         path = os.path.join(directory, str(name))
         file = files.open(path)

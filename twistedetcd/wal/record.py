@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from twistedetcd.checksum import crc32c
-from twistedetcd.varint import LOW_PARTS, varint
+from twistedetcd.util.checksum import crc32c
+from twistedetcd.util.varint import LOW_PARTS, varint
 
 METADATA: Final = 1
 ENTRY: Final = 2

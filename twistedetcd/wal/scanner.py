@@ -19,9 +19,9 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from twistedetcd.checksum import crc32c
 from twistedetcd.errors import WALCorruptError
-from twistedetcd.varint import LOW, LOW_PARTS
+from twistedetcd.util.checksum import crc32c
+from twistedetcd.util.varint import LOW, LOW_PARTS
 from twistedetcd.wal.record import CRC, ENTRY, TOPS, shape
 
 SECTOR_BYTES: Final = 512

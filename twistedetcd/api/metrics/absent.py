@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from prometheus_client.core import Metric
 
 from twistedetcd.api.metrics.families import counter, counters, gauge, histogram
-from twistedetcd.statistics import Histogram, disk_times
+from twistedetcd.util.statistics import Histogram, disk_times
 
 _TEXT = "What this is about does not exist here."
 _GAUGES = (

@@ -11,8 +11,8 @@ from prometheus_client.core import Metric
 from twistedetcd.api.metrics.families import counter, counters
 from twistedetcd.errors import Code
 from twistedetcd.pb.services import METHODS, Method
-from twistedetcd.protocols.counting import CallCounters
 from twistedetcd.protocols.grpc import Request
+from twistedetcd.protocols.grpc.counting import CallCounters
 
 VERSION_LENGTH_MAX = 40
 _CODES = {

@@ -9,14 +9,14 @@ from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 from zope.interface import implementer
 
-from twistedetcd.api.endings import EndingCall, EndingReceiver
+from twistedetcd.api.interceptors.completion import EndingCall, EndingReceiver
 from twistedetcd.api.metrics.calls import labels_of
 from twistedetcd.api.metrics.families import histograms
 from twistedetcd.errors import Code
 from twistedetcd.interfaces import ICallLink
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc import Call, Method, Receiver
-from twistedetcd.statistics import Histogram
+from twistedetcd.util.statistics import Histogram
 
 BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
 """Those of Prometheus' clients, which etcd leaves as they are."""

@@ -9,7 +9,7 @@ from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
-from twistedetcd.statistics import Histogram
+from twistedetcd.util.statistics import Histogram
 
 Labelled = Iterable[tuple[Mapping[str, str], float]]
 """Values, each with its labels."""

@@ -8,7 +8,7 @@ from prometheus_client.core import Metric
 
 from twistedetcd.api.metrics.families import counters, distributions, gauge, gauges, histogram, histograms
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.server.shipments import Shipments, merged
+from twistedetcd.server.storage.snapshot_stats import SnapshotStats, merged
 
 
 def collect(member: EtcdServer) -> Iterator[Metric]:
@@ -78,7 +78,7 @@ def _traffic(member: EtcdServer, ourselves: str) -> Iterator[Metric]:
     )
 
 
-def _shipments(way: str, label: str, shipments: Mapping[int, Shipments]) -> Iterator[Metric]:
+def _shipments(way: str, label: str, shipments: Mapping[int, SnapshotStats]) -> Iterator[Metric]:
     prefix = f"etcd_network_snapshot_{way}"
     found = [({label: f"{number:x}"}, one) for number, one in shipments.items()]
     running = [(labels, one.under_way) for labels, one in found]

@@ -10,7 +10,7 @@ from prometheus_client.registry import Collector
 
 from twistedetcd.api.metrics import absent, calls, network, process, server, storage
 from twistedetcd.api.metrics.families import counters, gauge, page
-from twistedetcd.protocols.counting import CallCounters
+from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.server.member import EtcdServer
 
 CONTENT_TYPE = b"text/plain; version=0.0.4; charset=utf-8; escaping=underscores"

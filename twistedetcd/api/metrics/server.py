@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from prometheus_client.core import Metric
 
 from twistedetcd.api.metrics.families import counter, counters, gauge, gauges, histogram, histograms
-from twistedetcd.api.watch import STREAMS
+from twistedetcd.api.rpc.watch import STREAMS
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.permissions import FOR_ROOT
 from twistedetcd.cluster.alarms import name_of
@@ -93,7 +93,7 @@ def _raft(member: EtcdServer) -> Iterator[Metric]:
 
 
 def _requests(member: EtcdServer) -> Iterator[Metric]:
-    times = member.applying.times
+    times = member.apply_loop.times
     yield histograms(
         "etcd_server_apply_duration_seconds",
         "Time to carry out a committed request; those of a turn share theirs.",
@@ -111,7 +111,7 @@ def _requests(member: EtcdServer) -> Iterator[Metric]:
 
 
 def _leases(member: EtcdServer) -> Iterator[Metric]:
-    times, lessor = member.applying.times, member.leases.lessor
+    times, lessor = member.apply_loop.times, member.leases.lessor
     granted, revoked = times.count(kinds.LEASE_GRANT), times.count(kinds.LEASE_REVOKE)
     yield counter("etcd_debugging_lease_granted_total", "Leases granted.", granted)
     yield counter("etcd_debugging_lease_revoked_total", "Leases revoked.", revoked)

@@ -18,7 +18,7 @@ from twistedetcd.snap.bbolt.reading import ImageFile
 from twistedetcd.snap.bbolt.trees import KEY_BYTES_MAX
 from twistedetcd.snap.bbolt.writing import measure
 from twistedetcd.testing.simulated_files import SimulatedFiles
-from twistedetcd.work import finish
+from twistedetcd.util.work import finish
 
 _NAMED = re.compile(r"the image image (is damaged |is cut short: |is of no use: |lacks |has )[ -~]+")
 

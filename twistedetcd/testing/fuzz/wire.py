@@ -8,8 +8,8 @@ from typing import Any
 
 import hpack
 
-from twistedetcd.protocols import grpc
-from twistedetcd.protocols.framing import (
+from twistedetcd.protocols.grpc import server as grpc
+from twistedetcd.protocols.http2.framing import (
     ACK,
     CONTINUATION,
     DATA,
@@ -30,8 +30,14 @@ from twistedetcd.protocols.framing import (
     frame,
     unpack_header,
 )
-from twistedetcd.protocols.hpack import Decoder, Header, HeaderBlockError, HeaderListTooLargeError, encode
-from twistedetcd.protocols.http2 import ServerConnection
+from twistedetcd.protocols.http2.hpack import (
+    Decoder,
+    Header,
+    HeaderBlockError,
+    HeaderListTooLargeError,
+    encode,
+)
+from twistedetcd.protocols.http2.server import ServerConnection
 from twistedetcd.testing.fuzz.run import chunks, mutated
 
 LIST_BYTES_MAX = 1 << 20

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from twistedetcd.steady import LOOK_SECONDS, SteadyTimers
 from twistedetcd.testing.clock import MachineClock
-from twistedetcd.timers import TimedCall, Timers
+from twistedetcd.util.monotonic import LOOK_SECONDS, MonotonicTimers
+from twistedetcd.util.timers import TimedCall, Timers
 
 
 class WallReactor(Timers):
@@ -64,9 +64,9 @@ class WallReactor(Timers):
             self._arm()
 
 
-def steady_timers(reactor: WallReactor, clock: MachineClock) -> SteadyTimers:
+def steady_timers(reactor: WallReactor, clock: MachineClock) -> MonotonicTimers:
     """Return monotonic timers for an embedded member and start their periodic clock check."""
-    timers = SteadyTimers(reactor, clock.seconds)
+    timers = MonotonicTimers(reactor, clock.seconds)
 
     def look() -> None:
         clock.callLater(LOOK_SECONDS, look)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from twistedetcd.testing.simulation.machine import Machine
     from twistedetcd.testing.simulation.world import World
-    from twistedetcd.timers import TimedCall
+    from twistedetcd.util.timers import TimedCall
 
 Outcome = Message | Refused | Unknown
 UNUSUAL = 0.2

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from twistedetcd.api.calls import terms
 from twistedetcd.errors import Code
-from twistedetcd.protocols.calls import Receiver, Request
+from twistedetcd.protocols.grpc.calls import Receiver, Request
 
 if TYPE_CHECKING:
     from twistedetcd.testing.simulation.life import Life
@@ -166,7 +166,7 @@ class NoCertificate:
 
 class MemberCall:
     """
-    The server side of a simulated RPC, which stands in for `twistedetcd.protocols.calls.Call`.
+    The server side of a simulated RPC, which stands in for `twistedetcd.protocols.grpc.calls.Call`.
 
     Args:
         life: The member process.
@@ -232,39 +232,39 @@ class MemberCall:
     # The interface used by RPC handlers.
 
     def reply(self, message: bytes) -> None:
-        """See `twistedetcd.protocols.calls.Call.reply`."""
+        """See `twistedetcd.protocols.grpc.calls.Call.reply`."""
         if not self.done:
             self.send(message)
             self.finish()
 
     def reply_in_parts(self, parts: Sequence[bytes]) -> None:
-        """See `twistedetcd.protocols.calls.Call.reply_in_parts`."""
+        """See `twistedetcd.protocols.grpc.calls.Call.reply_in_parts`."""
         self.reply(b"".join(parts))
 
     def send(self, message: bytes) -> int:
-        """See `twistedetcd.protocols.calls.Call.send`; nothing ever waits."""
+        """See `twistedetcd.protocols.grpc.calls.Call.send`; nothing ever waits."""
         if not (self.done or self.life.dead):
             self._down.carry(self._client.arrived, message)
         return 0
 
     def send_prefixed(self, messages: bytes, count: int = 1) -> int:
-        """See `twistedetcd.protocols.calls.Call.send_prefixed`."""
+        """See `twistedetcd.protocols.grpc.calls.Call.send_prefixed`."""
         for message in _cut(messages):
             self.send(message)
         return 0
 
     def pause(self) -> None:
-        """See `twistedetcd.protocols.calls.Call.pause`."""
+        """See `twistedetcd.protocols.grpc.calls.Call.pause`."""
 
     def resume(self) -> None:
-        """See `twistedetcd.protocols.calls.Call.resume`."""
+        """See `twistedetcd.protocols.grpc.calls.Call.resume`."""
 
     def finish(self) -> None:
-        """See `twistedetcd.protocols.calls.Call.finish`."""
+        """See `twistedetcd.protocols.grpc.calls.Call.finish`."""
         self._end(Code.OK, "")
 
     def fail(self, code: Code, message: str) -> None:
-        """See `twistedetcd.protocols.calls.Call.fail`."""
+        """See `twistedetcd.protocols.grpc.calls.Call.fail`."""
         self._end(code, message)
 
     def _end(self, code: Code, text: str) -> None:

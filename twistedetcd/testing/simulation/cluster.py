@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import MemberError
 from twistedetcd.raft.types import Role
-from twistedetcd.startup.founding import Entrance
+from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.testing.simulation.chronicle import Chronicle
 from twistedetcd.testing.simulation.machine import Machine
 from twistedetcd.testing.simulation.world import World
@@ -65,7 +65,7 @@ class Cluster:
         self.machines.remove(machine)
         self.retired.append(machine)
 
-    def entrance(self, machine: Machine) -> Entrance:
+    def entrance(self, machine: Machine) -> JoinInfo:
         """
         Return the member list and cluster ID for a joining member.
 
@@ -82,7 +82,7 @@ class Cluster:
                 if ourselves is not None:
                     ourselves = ourselves._replace(name=machine.name)
                     others = [one for one in member.cluster.members if one.id != ourselves.id]
-                    return Entrance(ourselves, tuple(sorted([*others, ourselves])), member.cluster_id)
+                    return JoinInfo(ourselves, tuple(sorted([*others, ourselves])), member.cluster_id)
         raise MemberError("cannot fetch the member list from any peer")
 
     def start(self) -> None:

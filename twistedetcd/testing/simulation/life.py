@@ -10,8 +10,8 @@ from twisted.python.failure import Failure
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import BackendError, MemberError, MemberRemovedError, StoppedError
 from twistedetcd.startup.assembly import Assembly
-from twistedetcd.startup.founding import Entrance
 from twistedetcd.startup.host import Host
+from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.testing.clock import MachineClock
 from twistedetcd.testing.simulation.applications import WallReactor, steady_timers
 from twistedetcd.testing.simulation.journal import JournalBackend
@@ -86,7 +86,7 @@ class Life:
         except (MemberRemovedError, MemberError, OSError) as error:
             self._stopped_itself(error)
 
-    def _host(self, joined: Entrance | None) -> Host:
+    def _host(self, joined: JoinInfo | None) -> Host:
         machine, files = self.machine, self.machine.files
         clock = self.clock if self.reactor is None else steady_timers(self.reactor, self.clock)
         # Seed each process separately, so that its randomness is independent of the previous one's.

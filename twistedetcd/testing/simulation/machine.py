@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config
 from twistedetcd.startup.disk import must_join
-from twistedetcd.startup.founding import Entrance
+from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.simulation.life import Life
 from twistedetcd.testing.simulation.world import World
@@ -69,7 +69,7 @@ class Machine:
         config: Config,
         sync_in_thread: bool = True,
         number: int | None = None,
-        entrance: Callable[[Machine], Entrance] | None = None,
+        entrance: Callable[[Machine], JoinInfo] | None = None,
     ) -> None:
         self.world = world
         self._entrance = entrance
@@ -158,7 +158,7 @@ class Machine:
 
     # Faults.
 
-    def entrance(self) -> Entrance | None:
+    def entrance(self) -> JoinInfo | None:
         """
         Return the cluster information for a joining member, or ``None`` if it need not join.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from twistedetcd.errors import Code
+from twistedetcd.errors import Code, NotSupportedForLearnerError
 from twistedetcd.pb.rpc_pb2 import PutRequest, RequestOp, TxnRequest
 from twistedetcd.testing.encodings import SIZES
 from twistedetcd.testing.simulation.caller import Caller
@@ -48,7 +48,7 @@ class MalformedClient:
         )
 
     def _ended(self, code: Code, text: str) -> None:
-        if code is not Code.INTERNAL and text not in (REFUSED, HUNG_UP):
+        if code is not Code.INTERNAL and text not in (REFUSED, HUNG_UP, NotSupportedForLearnerError.message):
             self._caller.world.problem(
                 "", f"a malformed request was not rejected as such: {code.name} {text}"
             )

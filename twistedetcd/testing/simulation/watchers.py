@@ -16,7 +16,7 @@ from twistedetcd.testing.simulation.requests import KEYS, RANGES
 if TYPE_CHECKING:
     from twistedetcd.testing.simulation.calls import ClientCall
     from twistedetcd.testing.simulation.machine import Machine
-    from twistedetcd.timers import TimedCall
+    from twistedetcd.util.timers import TimedCall
 
 PATH = "/etcdserverpb.Watch/Watch"
 CREATED_SECONDS = 3.0

@@ -1,0 +1,173 @@
+"""Start server processes and wait until they are ready."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TypeVar
+
+from benchmarks import messages
+from benchmarks.certificate import Certificate
+from benchmarks.processes import BenchError, Children, cpu_seconds, settle
+from benchmarks.programs import Place, Program, places
+from benchmarks.rows import RANGE
+from twistedetcd.client.blocking import Client
+from twistedetcd.client.inbox import CallError, ServerFaultError
+
+READY_SECONDS_MAX = 60.0
+RETRY_SECONDS = 0.02
+_ABSENT = b"nobody/puts/this/1"
+
+Found = TypeVar("Found")
+
+
+@dataclass(frozen=True)
+class Server:
+    """A running server and a client connected to it."""
+
+    name: str
+    version: str
+    pid: int
+    port: int
+    client: Client
+    start_seconds: float = 0.0
+    """Time from process start to the first response."""
+    fellows: tuple[int, ...] = ()
+    """Process IDs of the other cluster members, whose CPU time is added to this server's."""
+    scheme: str = "http"
+
+    def url(self, path: str) -> str:
+        return f"{self.scheme}://127.0.0.1:{self.port}{path}"
+
+    def revision(self) -> int:
+        """Return the current store revision, using a linearizable read."""
+        return messages.revision_of(self.client.call(RANGE.encode(), messages.range_one(_ABSENT)))
+
+    def cpu_seconds(self) -> float:
+        """Return the CPU time used so far by this server and its peers."""
+        return cpu_seconds(self.pid, *self.fellows)
+
+    def settle(self) -> float:
+        """Wait briefly for background work to finish, then return the total CPU time."""
+        return settle(self.pid, *self.fellows)
+
+    def problem(self) -> str | None:
+        """Return the reason why measurements of this server are invalid, or ``None``."""
+        return None
+
+
+def start(
+    children: Children, program: Program, directory: Path, certificate: Certificate | None = None
+) -> Server:
+    """
+    Start a single-member server, reusing any data it has in ``directory``.
+
+    Args:
+        children: Owns the child process.
+        program: The server program.
+        directory: Parent of the data directory.
+        certificate: If given, the client port requires TLS and uses this certificate.
+
+    Raises:
+        BenchError: It did not start.
+    """
+    [place] = places(directory / program.name, 1)
+    return launch(children, program, place._replace(certificate=certificate)).answering()
+
+
+@dataclass(frozen=True)
+class Launched:
+    """
+    A member process that has been started but may not be ready.
+
+    Attributes:
+        began: The process start time, from `time.monotonic`.
+    """
+
+    program: Program
+    place: Place
+    process: subprocess.Popen[bytes]
+    log: Path
+    began: float
+
+    def answering(self) -> Server:
+        """
+        Wait until the member serves a linearizable read.
+
+        Raises:
+            BenchError: The member does not become ready.
+        """
+        client = self.wait(lambda: _answering(self.place), RETRY_SECONDS)
+        return Server(
+            self.program.name,
+            self.program.version,
+            self.process.pid,
+            self.place.port,
+            client,
+            time.monotonic() - self.began,
+            scheme=self.place.client_url.partition(":")[0],
+        )
+
+    def wait(self, attempt: Callable[[], Found | None], pause_seconds: float) -> Found:
+        """
+        Call ``attempt`` until its result is not ``None``, and return that result.
+
+        Raises:
+            BenchError: The wait timed out or the process exited.
+        """
+        name, end = self.program.name, self.began + READY_SECONDS_MAX
+        while self.process.poll() is None:
+            found = attempt()
+            if found is not None:
+                return found
+            if time.monotonic() > end:
+                raise BenchError(
+                    f"{name} did not answer within {READY_SECONDS_MAX:.0f} s{_log_tail(self.log)}"
+                )
+            time.sleep(pause_seconds)
+        raise BenchError(f"{name} ended with status {self.process.returncode}{_log_tail(self.log)}")
+
+
+def launch(children: Children, program: Program, place: Place) -> Launched:
+    """
+    Start a member process without waiting for it to become ready.
+
+    Raises:
+        BenchError: There is no such program.
+    """
+    # Inherited ETCD_* variables could configure the servers differently. PYTHONDONTWRITEBYTECODE would make
+    # twistedetcd compile its sources at every start, unlike a normal installation.
+    environment = {
+        key: value
+        for key, value in os.environ.items()
+        if not key.startswith("ETCD_") and key != "PYTHONDONTWRITEBYTECODE"
+    }
+    environment.update(program.variables)
+    place.data.parent.mkdir(parents=True, exist_ok=True)
+    log = place.data.with_suffix(".log")
+    with log.open("wb") as file:
+        began = time.monotonic()
+        process = children.spawn(program.words(place), stdout=file, environment=environment)
+    return Launched(program, place, process, log, began)
+
+
+def _answering(place: Place) -> Client | None:
+    """Return a connected client if the member serves a linearizable read, otherwise ``None``."""
+    client = None
+    try:
+        client = Client(place.port, tls=place.certificate and place.certificate.trusting())
+        client.call(RANGE.encode(), messages.range_one(_ABSENT))
+    except (OSError, ServerFaultError, CallError):
+        if client is not None:
+            client.close()
+        return None
+    return client
+
+
+def _log_tail(log: Path) -> str:
+    lines = log.read_text(errors="replace").strip().splitlines()
+    return f"; its log ends with: {lines[-1]}" if lines else "."

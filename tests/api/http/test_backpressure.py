@@ -1,0 +1,131 @@
+"""An HTTP client that sends faster than it reads costs bounded memory."""
+
+from twisted.internet.testing import StringTransport
+from wsproto.events import TextMessage
+
+from tests.api.http.test_gateway import GatewayCase
+from tests.api.http.test_gateway_header_cache import request
+from tests.api.http.test_gateway_streams import chunk
+from tests.api.http.test_gateway_websocket import CREATE, Browser
+from tests.protocols.client import START, Responses, data, headers, settings, window
+from twistedetcd.api.http.gateway.mapping import SLICE_BYTES
+from twistedetcd.api.rpc.watch import QUEUE_BYTES_MAX
+from twistedetcd.protocols.http1.site import BACKLOG_BYTES_MAX
+from twistedetcd.protocols.port import ClientPortFactory
+from twistedetcd.protocols.turn import Turn
+
+PADDING = "X-Padding: " + "x" * 4000
+REQUESTS = (
+    request("/v3/kv/range", {"key": "YQ=="}, PADDING),
+    request("/v3/kv/range", {"key": "YQ==", "serializable": True}, PADDING),
+    request("/v3/lock/unlock", {"key": "YQ=="}, PADDING),
+    f"GET /version HTTP/1.1\r\nHost: x\r\n{PADDING}\r\n\r\n".encode(),
+    f"GET /health HTTP/1.1\r\nHost: x\r\n{PADDING}\r\n\r\n".encode(),
+)
+
+
+class FullTransport(StringTransport):
+    """A transport whose send buffer is full after every write."""
+
+    def write(self, data):
+        super().write(data)
+        self.producer.pauseProducing()
+
+
+class PipeliningTests(GatewayCase):
+    """Pipelined HTTP/1.1 requests, with cached headers and without."""
+
+    def test_full_transport(self):
+        """No request starts while the send buffer is full, and each is served once it drains."""
+        for one in REQUESTS * 2:  # the last request of the first round fills the header cache
+            transport = FullTransport()
+            protocol = self.site.buildProtocol(None)
+            protocol.makeConnection(transport)
+            protocol.dataReceived(one * 20)
+            for served in range(1, 21):
+                self.running.end_turn()
+                self.assertEqual(
+                    (served, "paused"), (transport.value().count(b"200 OK"), transport.producerState)
+                )
+                protocol.resumeProducing()
+            self.assertEqual("producing", transport.producerState)
+
+    def test_input_is_bounded(self):
+        """A client that reads its responses cannot get arbitrarily far ahead of the server either."""
+        for one in REQUESTS:
+            protocol, transport = self.connect()
+            sent = 0
+            for _ in range(100):
+                if transport.producerState == "producing":
+                    protocol.dataReceived(one * 15)
+                    sent += 15
+                self.running.one_turn()
+                self.assertLess((sent - transport.value().count(b"200 OK")) * len(one), 3 * BACKLOG_BYTES_MAX)
+            self.running.end_turn()
+            self.assertEqual(sent, transport.value().count(b"200 OK"))
+
+
+class StreamTests(GatewayCase):
+    """Gateway streams and WebSockets."""
+
+    def assert_paced(self, protocol, transport):
+        for _ in range(40):
+            self.running.put(b"a", bytes(30_000))
+            self.running.end_turn()
+        self.assertLess(len(transport.value()), 2 * QUEUE_BYTES_MAX)
+        protocol.resumeProducing()
+        self.running.pump(1.0)
+        self.assertEqual(40, transport.value().count(b'"kv"'))
+
+    def test_websocket(self):
+        """A watch is paced even if the send buffer filled up before its first response; no event is lost."""
+        browser = Browser(self, "/v3/watch")
+        browser.hear()
+        browser.protocol.pauseProducing()
+        browser.say(TextMessage(CREATE % "YQ=="))
+        self.assert_paced(browser.protocol, browser.transport)
+
+    def test_chunked(self):
+        """The same holds for a watch with a chunked request body."""
+        protocol, transport = self.connect()
+        protocol.dataReceived(b"POST /v3/watch HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
+        protocol.pauseProducing()
+        protocol.dataReceived(chunk((CREATE % "YQ==").encode()))
+        self.assert_paced(protocol, transport)
+
+    def test_many_messages_in_one_body(self):
+        """The messages of a body with a Content-Length are spread over several reactor turns."""
+        _, transport = self.begin("/v3/watch", (CREATE % "YQ==").encode() * 500)
+        self.assertLess(transport.value().count(b'"created"'), 250)
+        self.running.end_turn()
+        self.assertEqual(500, transport.value().count(b'"created"'))
+
+
+class HTTP2Tests(GatewayCase):
+    """JSON calls over HTTP/2."""
+
+    def test_concurrent_responses(self):
+        """Responses beyond the connection's limit are refused until the client has read the earlier ones."""
+        fields = [(b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/v3/kv/range")]
+        for size in (SLICE_BYTES // 2, SLICE_BYTES * 2):
+            self.running.put(b"a", bytes(size))
+            self.running.end_turn()
+            factory = ClientPortFactory(self.running.clock, Turn(self.running.clock), {}, self.site)
+            protocol, transport = factory.buildProtocol(None), StringTransport()
+            protocol.makeConnection(transport)
+            protocol.dataReceived(START)
+            [connection] = [one.grpc for one in factory.connections]
+            connection.unread_bytes_max = 3 * size
+            *calls, last = [headers(n, fields) + data(n, b'{"key":"YQ=="}') for n in range(1, 63, 2)]
+            protocol.dataReceived(b"".join(calls))
+            for _ in range(100):
+                self.running.one_turn()
+                self.assertLess(connection.unread_bytes() + connection.reserved_bytes, 10 * size)
+            protocol.dataReceived(settings((4, 1 << 24)) + window(0, 1 << 24))
+            self.running.pump(0.1)
+            protocol.dataReceived(last)
+            self.running.pump(0.1)
+            responses = Responses().take(transport.value())
+            self.assertEqual(size > SLICE_BYTES, b"unread on this connection" in responses[59].body)
+            self.assertGreater(len(responses[61].body), size)
+            self.assertEqual(0, connection.reserved_bytes)

@@ -1,0 +1,78 @@
+"""An exception in a call interceptor does not reach the apply loop."""
+
+from unittest.mock import Mock
+
+from tests.api.calls import FakeStream
+from tests.api.interceptors.test_interceptors import KV, WATCH, LinkCase
+from twistedetcd.api.interceptors import audit
+from twistedetcd.api.interceptors.audit import Audit
+from twistedetcd.api.interceptors.completion import EndingCall
+from twistedetcd.api.interceptors.tracing import Tracing
+from twistedetcd.api.methods import methods
+from twistedetcd.api.metrics import durations
+from twistedetcd.api.metrics.durations import CallTimes
+from twistedetcd.errors import Code
+from twistedetcd.pb import rpc_pb2 as pb
+from twistedetcd.protocols.grpc.server import Method
+
+CREATE = pb.WatchRequest(create_request={"key": b"k"}).SerializeToString()
+
+
+def broken(*arguments):
+    raise ZeroDivisionError
+
+
+class FailingInterceptorTests(LinkCase):
+    """The exception is logged and the member keeps serving."""
+
+    def assert_harmless(self, link):
+        self.link(link)
+        watch = FakeStream()
+        receiver = self.methods[WATCH].stream(watch)
+        receiver.message_received(CREATE)
+        self.call(KV + "Put", pb.PutRequest(key=b"k"), pb.PutResponse)
+        self.assertEqual(Code.NOT_FOUND, self.refused(KV + "Put", pb.PutRequest(key=b"k", lease=9))[0])
+        self.assertEqual(
+            1, self.call(KV + "Range", pb.RangeRequest(key=b"a", range_end=b"z"), pb.RangeResponse).count
+        )
+        receiver.cancelled()
+        self.assertEqual((2, 0), (len(watch.messages()), self.member.streams.count("watch")))
+        self.assertEqual(4, len(self.flushLoggedErrors(ZeroDivisionError)))
+
+    def test_audit_output(self):
+        """Responses are delivered if writing the audit or debug log raises."""
+        self.assert_harmless(Audit(broken, self.identity, float, float))
+
+    def test_audit_subjects(self):
+        """Requests are served if describing them raises."""
+        self.patch(audit, "subjects", broken)
+        self.assert_harmless(Audit(Mock(), self.identity, float, float))
+
+    def test_metrics(self):
+        """Responses are delivered if recording a duration raises."""
+        self.patch(durations, "Histogram", Mock(of_bounds=lambda bounds: Mock(add=broken)))
+        self.assert_harmless(CallTimes(float))
+
+    def test_tracing(self):
+        """Responses are delivered if ending a span raises."""
+        self.assert_harmless(Tracing(Mock(start_span=lambda *arguments: Mock(end=broken))))
+
+    def test_custom_wrapper(self):
+        """If an interceptor's own wrapper cannot send, its calls fail and entries are still applied."""
+
+        class Wrapper(EndingCall):
+            reply = send_prefixed = broken
+
+        def around(path, served):
+            if served.unary is None:
+                return Method(stream=lambda call: served.stream(Wrapper(call, Mock())))
+            return Method(unary=lambda call, raw: served.unary(Wrapper(call, Mock()), raw))
+
+        self.methods = methods(self.member, 128, links=[Mock(around=around)])
+        watch = FakeStream()
+        self.methods[WATCH].stream(watch).message_received(CREATE)
+        for _ in range(2):
+            self.assertEqual(Code.INTERNAL, self.refused(KV + "Put", pb.PutRequest(key=b"k"))[0])
+        self.assertEqual((Code.INTERNAL, 0), (watch.status[0], self.member.streams.count("watch")))
+        self.assertEqual(3, self.running.store.revision)
+        self.assertEqual(3, len(self.flushLoggedErrors(ZeroDivisionError)))

@@ -1,0 +1,265 @@
+"""The chain around each call: an audit log, limits, and links of somebody else's."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from twisted.logger import LogLevel, capturedLogs, formatEvent
+from zope.interface import implementer
+from zope.interface.verify import verifyObject
+
+from tests.api.calls import APICase, FakeStream
+from twistedetcd.api.interceptors.audit import Audit, JSONLines, in_debug_log
+from twistedetcd.api.interceptors.rate_limit import UserLimits
+from twistedetcd.api.methods import methods
+from twistedetcd.api.metrics.durations import CallTimes
+from twistedetcd.api.security.identity import Identity
+from twistedetcd.api.security.tokens import SimpleTokens
+from twistedetcd.errors import BackendError, Code
+from twistedetcd.interfaces import ICallLink
+from twistedetcd.pb import rpc_pb2 as pb
+from twistedetcd.protocols.grpc.server import Method
+
+KV = "/etcdserverpb.KV/"
+WATCH = b"/etcdserverpb.Watch/Watch"
+
+
+class Lines(list[str]):
+    """A log in memory, or one on a disk that is full."""
+
+    full = False
+
+    def write(self, line: str) -> None:
+        """Take a line."""
+        if self.full:
+            raise OSError(28, "No space left on device")
+        self.append(line)
+
+
+class LinkCase(APICase):
+    """A member, and who calls it."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.identity = Identity(self.member.auth, SimpleTokens(self.member))
+
+    def link(self, *links: Any) -> None:
+        """Serve with links."""
+        for link in links:
+            verifyObject(ICallLink, link)
+        self.methods = methods(self.member, 128, identity=self.identity, links=links)
+
+
+class CallTimesTests(LinkCase):
+    """``--metrics=extensive``."""
+
+    def test_measured(self) -> None:
+        """Each call counts once, by its method, with the time until its end; a stream, too."""
+        clock = self.running.clock
+        times = CallTimes(clock.seconds)
+        self.link(times)
+        self.call(KV + "Put", pb.PutRequest(key=b"k"), pb.PutResponse)
+        watching = FakeStream()
+        receiver = self.methods[WATCH].stream(watching)
+        clock.rightNow += 3.0
+        receiver.cancelled()
+        receiver.cancelled()
+        [metric] = times.collect()
+        counts = {
+            (
+                sample.labels["grpc_method"],
+                sample.labels["grpc_type"],
+                sample.labels.get("le", ""),
+            ): sample.value
+            for sample in metric.samples
+            if not sample.name.endswith("_sum")
+        }
+        self.assertEqual("grpc_server_handling_seconds", metric.name)
+        self.assertEqual(1, counts["Put", "unary", ""])
+        self.assertEqual(0, counts["Range", "unary", ""])
+        self.assertEqual([0, 1, 1], [counts["Watch", "bidi_stream", le] for le in ("2.5", "5", "")])
+
+
+class AuditTests(LinkCase):
+    """A line for each call."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.lines = Lines()
+        now = self.running.clock.seconds
+        self.link(Audit(JSONLines(self.lines), self.identity, lambda: 1_700_000_000.25, now))
+
+    def last(self) -> dict[str, Any]:
+        """The last line."""
+        self.assertTrue(self.lines[-1].endswith("\n"))
+        line: dict[str, Any] = json.loads(self.lines[-1])
+        return line
+
+    def test_line(self) -> None:
+        """It says when, who, what about which keys, the revision and the result; and never a value."""
+        self.call(KV + "Put", pb.PutRequest(key=b"k", value=b"hidden", lease=0), pb.PutResponse)
+        self.assertEqual(
+            {
+                "time": "2023-11-14T22:13:20.250+00:00",
+                "user": "",
+                "method": "/etcdserverpb.KV/Put",
+                "request": [{"key": "k"}],
+                "revision": 2,
+                "result": "OK",
+                "milliseconds": 0.0,
+            },
+            self.last(),
+        )
+        txn = pb.TxnRequest(
+            compare=[pb.Compare(key=b"c", value=b"hidden")],
+            failure=[pb.RequestOp(request_range=pb.RangeRequest(key=b"a", range_end=b"b"))],
+        )
+        self.call(KV + "Txn", txn, pb.TxnResponse)
+        self.assertEqual([{"key": "c"}, {"key": "a", "range_end": "b"}], self.last()["request"])
+        self.assertNotIn("hidden", "".join(self.lines))
+
+    def test_in_debug_log(self) -> None:
+        """The same may go to the member's log, where the level debug shows it."""
+        self.link(Audit(in_debug_log, self.identity, lambda: 0.0, self.running.clock.seconds))
+        with capturedLogs() as events:
+            self.call(KV + "Put", pb.PutRequest(key=b"k", value=b"hidden"), pb.PutResponse)
+        [event] = [event for event in events if event["log_level"] is LogLevel.debug]
+        self.assertEqual(
+            'request stats user= method=/etcdserverpb.KV/Put request=[{"key": "k"}] revision=2 result=OK '
+            "milliseconds=0.0",
+            formatEvent(event),
+        )
+
+    def test_refused(self) -> None:
+        """A refusal is a result, by its code; so is a request that cannot be read."""
+        self.refused(KV + "Put", pb.PutRequest())
+        self.assertEqual(("INVALID_ARGUMENT", []), (self.last()["result"], self.last()["request"]))
+        self.refused(KV + "Put", b"\xff")
+        self.assertEqual("INTERNAL", self.last()["result"])
+
+    def test_users(self) -> None:
+        """The user is there by name; names of others that a request is about, too, but no password."""
+        auth = self.running.auth
+        auth.add_user("root", b"", True)
+        auth.grant_role("root", "root")
+        auth.enable()
+        auth.sessions.begin("t.1", "root")
+        request = pb.AuthUserAddRequest(name="ann", password="hidden")
+        self.call("/etcdserverpb.Auth/UserAdd", request, pb.AuthUserAddResponse, (b"token", b"t.1"))
+        line = self.last()
+        self.assertEqual(("root", [{"name": "ann"}]), (line["user"], line["request"]))
+        self.refused(KV + "Put", pb.PutRequest(key=b"k"), (b"token", b"no"))
+        self.assertEqual(("", "UNAUTHENTICATED"), (self.last()["user"], self.last()["result"]))
+        for text in ("hidden", "t.1"):
+            self.assertNotIn(text, "".join(self.lines))
+
+    def test_user_ends_itself(self) -> None:
+        """Whoever switches authentication off is named, though no token counts after it."""
+        auth = self.running.auth
+        auth.add_user("root", b"", True)
+        auth.grant_role("root", "root")
+        auth.enable()
+        auth.sessions.begin("t.1", "root")
+        self.call(
+            "/etcdserverpb.Auth/AuthDisable",
+            pb.AuthDisableRequest(),
+            pb.AuthDisableResponse,
+            (b"token", b"t.1"),
+        )
+        self.assertEqual("root", self.last()["user"])
+
+    def test_keys_stay_data(self) -> None:
+        """No key breaks a line or speaks to a terminal, and each can be told from the others."""
+        shown = set()
+        keys = (b"\n{}", b"\x1b[2J", b"\xff", b"\\xff", b"\0", "\N{RIGHT-TO-LEFT OVERRIDE}".encode())
+        for key in keys:
+            self.call(KV + "Range", pb.RangeRequest(key=key), pb.RangeResponse)
+            self.assertEqual(1, self.lines[-1].count("\n"))
+            self.assertTrue(self.lines[-1][:-1].isascii() and self.lines[-1][:-1].isprintable())
+            shown.add(self.last()["request"][0]["key"])
+        self.assertEqual(len(keys), len(shown))
+
+    def test_stream(self) -> None:
+        """A stream has a line when it ends, with all that its client asked for."""
+        call: Any = FakeStream()
+        receiver = self.methods[WATCH].stream(call)  # type: ignore[misc]
+        for key in (b"a", b"b"):
+            create = pb.WatchCreateRequest(key=key)
+            receiver.message_received(pb.WatchRequest(create_request=create).SerializeToString())
+        self.assertEqual((2, []), (len(call.messages()), self.lines))
+        receiver.cancelled()
+        self.assertEqual(
+            ([{"key": "a"}, {"key": "b"}], "CANCELLED"), (self.last()["request"], self.last()["result"])
+        )
+
+    def test_full_disk(self) -> None:
+        """A line that cannot be written is lost, and that is told once; clients are served."""
+        self.lines.full = True
+        for _ in range(3):
+            self.call(KV + "Put", pb.PutRequest(key=b"k"), pb.PutResponse)
+        self.lines.full = False
+        self.call(KV + "Put", pb.PutRequest(key=b"k"), pb.PutResponse)
+        self.assertEqual(1, len(self.lines))
+        self.assertEqual([], self.flushLoggedErrors(BackendError))
+
+
+class LimitTests(LinkCase):
+    """So many requests a second, of each user."""
+
+    def test_per_user(self) -> None:
+        """Who asks too much is refused for a while; others are not, nor is what keeps keys or makes room."""
+        self.link(UserLimits(5, self.identity, self.running.clock.seconds))
+        auth = self.running.auth
+        for name in ("root", "ann"):
+            auth.add_user(name, b"", True)
+            auth.grant_role(name, "root")
+            auth.sessions.begin(name, name)
+        auth.enable()
+        for name in ("root", "ann"):
+            auth.sessions.begin(name, name)
+        root, ann = (b"token", b"root"), (b"token", b"ann")
+        put = pb.PutRequest(key=b"k")
+        for _ in range(5):
+            self.call(KV + "Put", put, pb.PutResponse, root)
+        for _ in range(3):
+            self.assertEqual(Code.RESOURCE_EXHAUSTED, self.refused(KV + "Put", put, root)[0])
+        self.call(KV + "Put", put, pb.PutResponse, ann)
+        self.call("/etcdserverpb.Lease/LeaseGrant", pb.LeaseGrantRequest(TTL=9), pb.LeaseGrantResponse, root)
+        self.call(KV + "Compact", pb.CompactionRequest(revision=2), pb.CompactionResponse, root)
+        self.call("/etcdserverpb.Maintenance/Alarm", pb.AlarmRequest(), pb.AlarmResponse, root)
+        self.running.pump(0.41)
+        for _ in range(2):
+            self.call(KV + "Put", put, pb.PutResponse, root)
+        self.assertEqual(Code.RESOURCE_EXHAUSTED, self.refused(KV + "Put", put, root)[0])
+
+
+@implementer(ICallLink)
+class Named:
+    """A link that notes its name."""
+
+    def __init__(self, name: str, seen: list[str]) -> None:
+        self._name, self._seen = name, seen
+
+    def around(self, path: str, served: Method) -> Method:
+        """See `ICallLink`."""
+        if path != KV + "Put":
+            return served
+
+        def unary(call: Any, raw: bytes) -> None:
+            self._seen.append(self._name)
+            served.unary(call, raw)  # type: ignore[misc]
+
+        return Method(unary=unary)
+
+
+class OrderTests(LinkCase):
+    """Links of somebody else's."""
+
+    def test_order(self) -> None:
+        """A call goes through them in their order, and only those that want to see it."""
+        seen: list[str] = []
+        self.link(Named("one", seen), Named("two", seen))
+        self.call(KV + "Put", pb.PutRequest(key=b"k"), pb.PutResponse)
+        self.call(KV + "Range", pb.RangeRequest(key=b"k"), pb.RangeResponse)
+        self.assertEqual(["one", "two"], seen)

@@ -1,0 +1,178 @@
+"""Authentication, permissions, the learner check and the rate limit hold for the whole method table."""
+
+from unittest import mock
+
+from twisted.internet.defer import execute
+
+from tests.api.calls import APICase, FakeStream
+from twistedetcd.api.interceptors.rate_limit import UserLimits
+from twistedetcd.api.methods import methods
+from twistedetcd.api.security import guards
+from twistedetcd.api.security.identity import Identity
+from twistedetcd.api.security.passwords import Passwords
+from twistedetcd.api.security.tokens import SimpleTokens
+from twistedetcd.errors import Code, NotSupportedForLearnerError, TooManyOfUserError
+from twistedetcd.pb.auth_pb2 import Permission
+from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest, PutRequest, WatchResponse
+from twistedetcd.pb.services import METHODS
+
+KV = "/etcdserverpb.KV/"
+PUBLIC = {"/etcdserverpb.Auth/Authenticate", *(path for path in METHODS if path.startswith("/grpc.health"))}
+PROTECTED = sorted(set(METHODS) - PUBLIC)
+FOR_ANY_USER = {"Status", "MemberList", "Alarm", "LeaseGrant"}
+REQUESTS = {
+    **{name: {"key": b"k"} for name in ("Range", "RangeStream", "Put", "DeleteRange", "Unlock")},
+    **{name: {"name": b"k"} for name in ("Lock", "Campaign", "Leader", "Observe")},
+    **{name: {"leader": {"key": b"k"}} for name in ("Proclaim", "Resign")},
+    **{name: {"ID": 7} for name in ("LeaseRevoke", "LeaseKeepAlive")},
+    "LeaseTimeToLive": {"ID": 7, "keys": True},
+    "Txn": {"success": [{"request_range": {"key": b"k"}}]},
+    "Watch": {"create_request": {"key": b"k"}},
+    "MemberAdd": {"peerURLs": ["http://localhost:1"]},
+    "MemberList": {"linearizable": True},
+    "Downgrade": {"version": "3.5"},
+    "UserGet": {"name": "root"},
+}
+"""Valid requests by method name; an empty request is used for the other methods."""
+
+
+class GuardTests(APICase):
+    """A member with authentication, a leased key, root, and a user whose role has no permissions."""
+
+    def setUp(self):
+        super().setUp()
+        self.running.pump(0.2)
+        self.begin("/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest(ID=7, TTL=100))
+        self.begin(KV + "Put", PutRequest(key=b"k", lease=7))
+        for number in range(30):
+            self.put(b"k%d" % number)
+        self.auth = self.running.auth
+        self.auth.add_role("ann")
+        for name in ("root", "ann"):
+            self.auth.add_user(name, b"", True)
+            self.auth.grant_role(name, name)
+        self.auth.enable()
+        for name in ("root", "ann"):
+            self.auth.sessions.begin(name, name)
+        self.identity = Identity(self.auth, SimpleTokens(self.member))
+        self.serve()
+
+    def serve(self, *links):
+        self.methods = methods(self.member, 128, None, True, self.identity, Passwords(execute, 4), links)
+
+    def start(self, path, token=None, **fields):
+        """Call a method of any kind, without ending the turn."""
+        known, served = METHODS[path], self.methods[path.encode()]
+        raw = known.request(
+            **{} if path in PUBLIC else REQUESTS.get(known.name, {}), **fields
+        ).SerializeToString()
+        call = FakeStream(*[(b"token", token)] if token else [])
+        if served.unary is not None:
+            served.unary(call, raw)
+        else:
+            call.receiver = served.stream(call)
+            call.receiver.message_received(raw)
+        return call
+
+    def assert_refused(self, path, call, reason):
+        """Check that the call returned no data, and reported the reason in the way that etcd does."""
+        self.running.end_turn()
+        messages = call.messages()
+        if path.endswith("/Watch"):
+            self.assertIn(reason, WatchResponse.FromString(messages.pop()).cancel_reason)
+        elif path.endswith("/Observe"):
+            self.assertTrue(call.finished)
+        else:
+            self.assertIn(reason, str(call.status), path)
+        self.assertEqual((None, [], 0), (call.replied, messages, self.member.streams.count("lasting")), path)
+
+    def test_policy_is_required(self):
+        """Every method has a policy, and the table cannot be built if one is missing."""
+        self.assertEqual(set(METHODS), set(guards.POLICIES))
+        self.patch(
+            guards, "POLICIES", {path: one for path, one in guards.POLICIES.items() if path != KV + "Put"}
+        )
+        self.assertIn(KV + "Put", str(self.assertRaises(LookupError, self.serve)))
+
+    def test_unauthenticated(self):
+        """A caller without a valid token reads nothing and adds nothing to the raft log."""
+        index = self.member.applied_index
+        for token, reason in ((None, "user name is empty"), (b"wrong", "invalid auth token")):
+            for path in PROTECTED:
+                self.assert_refused(path, self.start(path, token), reason)
+                self.assertEqual(index, self.member.applied_index, path)
+
+    def test_unauthorized(self):
+        """A user without permissions may call only the methods that etcd allows to any user."""
+        for path in PROTECTED:
+            call = self.start(path, b"ann")
+            if METHODS[path].name in FOR_ANY_USER:
+                self.running.end_turn()
+                self.assertIsNotNone(call.replied, path)
+            else:
+                self.assert_refused(path, call, "permission denied")
+
+    def test_learner(self):
+        """A learner serves only Status and Snapshot, apart from serializable reads."""
+        with mock.patch.object(type(self.member), "learner", True):
+            for path, known in METHODS.items():
+                if known.name not in ("Status", "Snapshot"):
+                    call = self.start(path, b"root")
+                    self.running.end_turn()
+                    self.assertIn(NotSupportedForLearnerError.message, str(call.status), path)
+
+    def test_rate_limit(self):
+        """The limit covers every method, streams too, except those that keep keys alive or free space."""
+        self.serve(UserLimits(1, self.identity, lambda: 0.0))
+        self.start(KV + "Range", b"ann")
+        for path, known in METHODS.items():
+            limited = self.start(path, b"ann").status == (Code.RESOURCE_EXHAUSTED, TooManyOfUserError.message)
+            self.assertEqual(not known.name.startswith(("Lease", "Compact", "Alarm")), limited, path)
+
+    def test_revoked_while_catching_up(self):
+        """A linearizable read uses the permissions in force once the member has caught up."""
+        reads = {"Range", "RangeStream", "Txn", "Leader", "Observe", "Downgrade", "UserList", "RoleList"}
+        for path in PROTECTED:
+            if METHODS[path].name in reads:
+                self.auth.grant_role("ann", "root")
+                call = self.start(path, b"ann")
+                self.auth.revoke_role("ann", "root")
+                self.assert_refused(path, call, "permission denied")
+
+    def test_enabled_while_catching_up(self):
+        """A linearizable read needs a user if authentication is enabled once the member has caught up."""
+        for path in PROTECTED:
+            if METHODS[path].name in ("Range", "RangeStream", "Txn", "MemberList", "Alarm", "Downgrade"):
+                self.auth.disable()
+                call = self.start(path)
+                self.auth.enable()
+                self.assert_refused(path, call, "user name is empty")
+
+    def test_enabled_while_postponed(self):
+        """A read postponed for a slow client is not repeated unchecked once authentication is enabled."""
+        self.auth.disable()
+        call = self.start(KV + "Range", range_end=b"l")
+        self.running.end_turn()
+        call.replied = None  # the connection discards a response for which it has no space
+        self.auth.enable()
+        call.again()
+        self.assert_refused(KV + "Range", call, "revision of auth store is old")
+
+    def test_revoked_during_range_stream(self):
+        """Revoking the permission ends a RangeStream; an unrelated change does not."""
+        self.auth.grant_permission("ann", Permission(key=b"k", range_end=b"l"))
+        for change, status in (
+            (lambda: self.auth.add_role("other"), None),
+            (
+                lambda: self.auth.revoke_role("ann", "ann"),
+                (Code.PERMISSION_DENIED, "etcdserver: permission denied"),
+            ),
+        ):
+            call = self.start(KV + "RangeStream", b"ann", range_end=b"l")
+            call.window = 0
+            self.running.pump(0.1)
+            change()
+            call.open()
+            call.receiver.writable()
+            self.running.pump(0.1)
+            self.assertEqual((True, status), (call.done, call.status))

@@ -1,0 +1,268 @@
+"""What a token is worth, and for how long."""
+
+from __future__ import annotations
+
+import hmac
+import os
+from base64 import urlsafe_b64decode
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import jwt
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    PublicFormat,
+)
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.server.harness import Running
+from twistedetcd.api.security.tokens import SignedTokens, SimpleTokens
+from twistedetcd.auth.store import Caller
+from twistedetcd.config.tokens import METHODS, SignedTokenOptions
+from twistedetcd.errors import MemberError, VerifyOnlyError
+from twistedetcd.pb.rpc_pb2 import AuthenticateResponse
+
+NOW = 1_000_000.0
+
+
+class TokenCase(SynchronousTestCase):
+    """A member with a user who logs in."""
+
+    def setUp(self) -> None:
+        self.running = Running().start()
+        self.running.pump(0.2)
+        self.member = self.running.member
+        auth = self.running.auth
+        auth.add_user("root", b"", False)
+        auth.grant_role("root", "root")
+        auth.enable()
+
+    def log_in(self, tokens: Any) -> str:
+        """A token for root."""
+        answer = tokens.log_in("root")
+        self.running.end_turn()
+        token: str = AuthenticateResponse.FromString(self.successResultOf(answer)).token
+        return token
+
+
+class SimpleTests(TokenCase):
+    """Tokens that every member keeps in memory."""
+
+    def test_lasts_while_used(self) -> None:
+        """One that is used stays; one that is not is forgotten after its time, and not before."""
+        tokens = SimpleTokens(self.member, 10.0)
+        used, unused = self.log_in(tokens), self.log_in(tokens)
+        self.assertRegex(used, r"^[a-zA-Z]{16}\.\d+$")
+        self.running.pump(2.0)
+        for _ in range(12):
+            self.running.pump(1.0)
+            self.assertEqual(Caller("root", self.running.auth.revision), tokens.caller(used))
+        self.assertIsNone(tokens.caller(unused))
+        self.running.pump(12.0)
+        self.assertIsNone(tokens.caller(used))
+        self.assertEqual({}, self.running.auth.sessions.user_of)
+
+    def test_drawn(self) -> None:
+        """Its letters come from where all chance comes from, so that a simulation can be run again."""
+        first, again, other = (
+            self.log_in(SimpleTokens(self.member, draw=Random(seed).randrange)) for seed in (1, 1, 2)
+        )
+        self.assertEqual(first[:16], again[:16])
+        self.assertNotEqual(first[:16], other[:16])
+
+    def test_follows_changes(self) -> None:
+        """Its user is known by the rights of now, until the password changes."""
+        tokens = SimpleTokens(self.member)
+        token = self.log_in(tokens)
+        self.running.auth.add_role("x")
+        self.assertEqual(Caller("root", self.running.auth.revision), tokens.caller(token))
+        self.running.auth.change_password("root", b"")
+        self.assertIsNone(tokens.caller(token))
+
+    def test_timer(self) -> None:
+        """Nothing is counted while authentication is off."""
+        tokens = SimpleTokens(self.member)
+        calls = len(self.running.clock.calls)
+        self.running.auth.disable()
+        self.assertEqual(calls - 1, len(self.running.clock.calls))
+        self.running.auth.enable()
+        self.assertEqual(calls, len(self.running.clock.calls))
+        tokens.stop()
+
+
+def _pem(key: Any, path: str) -> tuple[str, str]:
+    """Files with a key, and with its public half."""
+    private, public = Path(f"{path}.key"), Path(f"{path}.pub")
+    private.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    public.write_bytes(key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo))
+    return str(private), str(public)
+
+
+class SignedTests(TokenCase):
+    """JSON Web Tokens."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.wall = NOW
+        self.path = self.mktemp()
+
+    def tokens(self, method: str, private: str = "", public: str = "") -> SignedTokens:
+        """Tokens of a kind."""
+        options = SignedTokenOptions(method, private, public, 300.0)
+        return SignedTokens(self.member, options, lambda: self.wall)
+
+    def key(self, method: str) -> tuple[str, str]:
+        """Files for a method."""
+        if method.startswith("HS"):
+            Path(self.path).write_bytes(os.urandom(64))
+            return self.path, ""
+        if method.startswith("ES"):
+            curve = {"ES256": ec.SECP256R1(), "ES384": ec.SECP384R1(), "ES512": ec.SECP521R1()}[method]
+            return _pem(ec.generate_private_key(curve), self.path)
+        if method == "EdDSA":
+            return _pem(ed25519.Ed25519PrivateKey.generate(), self.path)
+        return _pem(_RSA, self.path)
+
+    def test_methods(self) -> None:
+        """Each signs what it then knows; with the public key alone a token from elsewhere is good, too."""
+        caller = Caller("root", self.running.auth.revision)
+        for method in METHODS:
+            private, public = self.key(method)
+            tokens = self.tokens(method, private, public)
+            token = self.log_in(tokens)
+            self.assertEqual(caller, tokens.caller(token), method)
+            self.assertIsNone(tokens.caller(token[:-8] + "AAAAAAAA"), method)
+            if public:
+                reader = self.tokens(method, "", public)
+                self.assertEqual(caller, reader.caller(token), method)
+                self.assertRaises(VerifyOnlyError, reader.log_in, "root")
+
+    def test_any_secret(self):
+        """Any file is an HMAC secret, byte for byte, even one that looks like an asymmetric key."""
+        secrets = [Path(path).read_bytes() for path in _pem(_RSA, self.path)]
+        secrets += [
+            _RSA.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo),
+            _RSA.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH),
+            b'{"kty":"oct","k":"eA"}',
+            b"\n",
+        ]
+        for secret in secrets:
+            Path(self.path).write_bytes(secret)
+            for bits in (256, 384, 512):
+                tokens = self.tokens(f"HS{bits}", self.path)
+                token = self.log_in(tokens)
+                signed, _, signature = token.encode().rpartition(b".")
+                self.assertEqual(
+                    hmac.digest(secret, signed, f"sha{bits}"), urlsafe_b64decode(signature + b"==")
+                )
+                self.assertEqual("root", tokens.caller(token).name)
+
+    def test_algorithm_is_pinned(self):
+        """A token is rejected if it was signed with the configured key file but another algorithm."""
+        private, public = self.key("RS256")
+        kinds = [self.tokens(method, private) for method in ("RS256", "PS256", "HS256", "HS512")]
+        kinds.append(self.tokens("HS256", public))
+        for signer in kinds:
+            token = self.log_in(signer)
+            self.assertEqual([signer], [verifier for verifier in kinds if verifier.caller(token)])
+
+    def test_pem_forms(self):
+        """PKCS #1 and #8 keys are accepted under any label, with surrounding text and either line ending."""
+        private, public = self.key("RS256")
+        Path(public).write_bytes(_RSA.public_key().public_bytes(Encoding.PEM, PublicFormat.PKCS1))
+        for form in (PrivateFormat.PKCS8, PrivateFormat.TraditionalOpenSSL):
+            pem = _RSA.private_bytes(Encoding.PEM, form, NoEncryption()).replace(b"PRIVATE KEY", b"KEY")
+            Path(private).write_bytes(b"Bag Attributes\n" + pem.replace(b"\n", b"\r\n"))
+            tokens = self.tokens("RS256", private, public)
+            self.assertEqual("root", tokens.caller(self.log_in(tokens)).name)
+
+    def test_trial_token(self):
+        """A key that loads but cannot sign is refused at startup: 1024 bits are too few for PS512."""
+        private, _ = _pem(rsa.generate_private_key(65537, 1024), self.path)
+        self.assertIn(private, str(self.assertRaises(MemberError, self.tokens, "PS512", private)))
+
+    def test_time(self) -> None:
+        """It is valid from then on, and until then, by the wall clock."""
+        private, _ = self.key("ES256")
+        tokens = self.tokens("ES256", private)
+        token = self.log_in(tokens)
+        self.wall += 299.0
+        self.assertIsNotNone(tokens.caller(token))
+        self.wall += 1.0
+        self.assertIsNone(tokens.caller(token))
+        claims = {"username": "root", "revision": 1, "nbf": self.wall + 5}
+        later = jwt.encode(claims, Path(private).read_bytes(), "ES256")
+        self.assertIsNone(tokens.caller(later))
+        self.wall += 5.0
+        self.assertIsNotNone(tokens.caller(later))
+
+    def test_claims(self) -> None:
+        """One that lacks a claim, or has another kind of thing there, is nobody's, and hurts nobody."""
+        private, _ = self.key("HS256")
+        tokens = self.tokens("HS256", private)
+        secret = Path(private).read_bytes()
+        good = {"username": "root", "revision": 3, "exp": NOW + 10}
+        self.assertEqual(Caller("root", 3), tokens.caller(jwt.encode(good, secret, "HS256")))
+        self.assertEqual(
+            Caller("root", 3), tokens.caller(jwt.encode(good | {"aud": "x", "iat": NOW * 2}, secret, "HS256"))
+        )
+        for bad in (
+            {"revision": 3},
+            {"username": "root"},
+            good | {"username": 1},
+            good | {"revision": "3"},
+            good | {"revision": True},
+            good | {"revision": float("inf")},
+            good | {"exp": "soon"},
+        ):
+            self.assertIsNone(tokens.caller(jwt.encode(bad, secret, "HS256")), bad)
+        for token in (
+            jwt.encode(good, secret, "HS512"),
+            jwt.encode(good, "", "none"),
+            jwt.encode(good, b"x" * 64, "HS256"),
+            "",
+            "a.b.c",
+            "\N{SNOWMAN}" * 1000,
+        ):
+            self.assertIsNone(tokens.caller(token), token)
+
+    def test_changed_keys(self) -> None:
+        """Keys are read anew when their file changes; one that cannot be read leaves the old one in use."""
+        private, _ = self.key("ES256")
+        tokens = self.tokens("ES256", private)
+        old = self.log_in(tokens)
+        Path(private).write_text("not a key")
+        self.running.pump(1.5)
+        self.assertIsNotNone(tokens.caller(old))
+        self.key("ES256")
+        self.running.pump(1.5)
+        self.assertIsNone(tokens.caller(old))
+        self.assertIsNotNone(tokens.caller(self.log_in(tokens)))
+
+    def test_refused_keys(self) -> None:
+        """Keys that will not do are refused at the start, with their file."""
+        private, public = self.key("ES256")
+        other, _ = _pem(_RSA, self.path + "2")
+        wrong_curve, _ = _pem(ec.generate_private_key(ec.SECP384R1()), self.path + "3")
+        empty = Path(self.path + "4")
+        empty.touch()
+        for method, signs, checks, reason in (
+            ("ES256", "", "", "needs priv-key or pub-key"),
+            ("HS256", "", public, "needs priv-key"),
+            ("ES256", self.path + "-", "", "No such file"),
+            ("ES256", public, "", "holds no such key"),
+            ("RS256", private, "", "is not one for RS256"),
+            ("ES256", other, "", "is not one for ES256"),
+            ("RS256", other, public, "is not one for RS256"),
+            ("ES256", wrong_curve, "", "is not one for ES256"),
+            ("HS256", str(empty), "", "is empty"),
+        ):
+            error = self.assertRaises(MemberError, self.tokens, method, signs, checks)
+            self.assertIn(reason, str(error))
+
+
+_RSA = rsa.generate_private_key(65537, 2048)

@@ -1,0 +1,80 @@
+"""``txn``: what it reads, and what it makes of that."""
+
+from __future__ import annotations
+
+from tests.cli.ctl import CtlCase
+from twistedetcd.cli.ctl.errors import CommandError
+from twistedetcd.cli.ctl.reading import split
+from twistedetcd.cli.ctl.txn import condition
+from twistedetcd.pb.rpc_pb2 import Compare
+
+
+class TxnTests(CtlCase):
+    """Transactions."""
+
+    def test_carried_out(self) -> None:
+        """If all conditions hold the first list is carried out, else the second."""
+        lines = b'value("job") = "x y"\nver("no") = "0"\n\nget job\ndel job --prev-kv\n\nput job "x y"\n\n'
+        self.assertEqual("FAILURE\n\nOK\n", self.done("txn", lines))
+        self.assertEqual("SUCCESS\n\njob\nx y\n\n1\njob\nx y\n", self.done("txn", lines))
+        prompted = self.done("txn -i", b"\n\n\n").splitlines()
+        self.assertEqual(["compares:", "success requests (get, put, del):"], prompted[:2])
+
+    def test_json(self) -> None:
+        """Each answer is in a structure named after Go's field."""
+        shown = self.done("txn -w json", b"\nput a 1\nget a\n\n\n")
+        self.assertIn('"responses":[{"Response":{"response_put":{"header":{"revision":2}}}},', shown)
+        self.assertIn('{"Response":{"response_range":{"header":{"revision":2},"kvs":[{"key":"YQ==",', shown)
+
+    def test_refused(self) -> None:
+        """What cannot be read ends the program with status 3, and nothing is done."""
+        for lines, status, reason in (
+            (b"", 3, "EOF"),
+            (b"\nget a\n", 3, "EOF"),
+            (b'mod("a") > "x"\n\n\n\n', 3, 'invalid txn compare request: mod("a") > "x"'),
+            (b"\nget\n\n\n", 3, "invalid txn compare request: get"),
+            (b"\nmove a b\n\n\n", 3, "invalid txn request: move a b"),
+            (b"\nget a --nope\n\n\n", 3, "invalid txn request: get a --nope"),
+            (b"\nput a\n\n\n", 128, "put command needs 1 argument and input from stdin or 2 arguments"),
+            (b"\nput a 1\nput a 2\n\n\n", 1, "etcdserver: duplicate key given in txn request"),
+        ):
+            self.assertEqual(reason, self.refused("txn", status, lines), lines)
+        self.assertEqual("", self.done("get a"))
+
+    def test_conditions(self) -> None:
+        """They are read as etcdctl 3.6 reads them, blanks included; expected is what it says of them."""
+        for line, expected in {
+            'value("a") = "x"': "a EQUAL VALUE",
+            'val( "a")  !=  "x" more': "a NOT_EQUAL VALUE",
+            "val(`a`) < `x y`": "a LESS VALUE",
+            'm("a\\x62\\143\\u00e9") > "-1"': "abcé GREATER MOD",
+            'c("a") = "5"': "a EQUAL CREATE",
+            'version("a") = "5"': "a EQUAL VERSION",
+            'lease("a") = "ff"': "a EQUAL LEASE",
+            'value("a" = "x"': 'malformed comparison: value("a" = "x"; got value("a")  ""',
+            'value("a")="x"': 'malformed comparison: value("a")="x"; got value("a")  ""',
+            'value("a") ="x"': 'malformed comparison: value("a") ="x"; got value("a") ="x" ""',
+            'value("a") = "\\\'"': 'malformed comparison: value("a") = "\\\'"; got value("a") = ""',
+            "value(a) = 'x'": 'malformed comparison: value(a) = \'x\'; got value("")  ""',
+            'mod ("a") = "1"': 'malformed comparison: mod ("a") = "1" (unknown target mod )',
+            "nothing": "malformed comparison: nothing",
+            'ver("a") = "0x5"': 'invalid txn compare request: ver("a") = "0x5"',
+        }.items():
+            try:
+                found = condition(line)
+            except CommandError as error:
+                shown = str(error)
+            else:
+                result = Compare.CompareResult.Name(found.result)
+                shown = f"{found.key.decode()} {result} {Compare.CompareTarget.Name(found.target)}"
+            self.assertEqual(expected, shown)
+
+    def test_words(self) -> None:
+        """Quotes hold words together; what is glued to them is another word, as etcdctl has it."""
+        for line, words in {
+            "put key \"a\\tb\" 'c d'": ["put", "key", "a\tb", "c d"],
+            "get \"\" ''": ["get", "", ""],
+            'put a\'b c"d"': ["put", "a'b", 'c"d"'],
+        }.items():
+            self.assertEqual(words, split(line))
+        self.assertRaises(CommandError, split, '"\\q"')

@@ -1,0 +1,212 @@
+"""Log lines as etcd writes them."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import sys
+from importlib import import_module
+from typing import Any
+
+from twisted.logger import (
+    LegacyLogObserverWrapper,
+    LogEvent,
+    Logger,
+    LogLevel,
+    LogPublisher,
+    capturedLogs,
+    formatEvent,
+)
+from twisted.logger._legacy import publishToNewObserver
+from twisted.plugin import getPlugins
+from twisted.python.failure import Failure
+from twisted.python.log import textFromEventDict
+from twisted.trial.unittest import SynchronousTestCase
+
+from twistedetcd.cli.logs import as_json_line, observer
+from twistedetcd.interfaces import IBackendFactory
+from twistedetcd.util.log_events import log_event, seconds
+
+
+class LinesTests(SynchronousTestCase):
+    """One event, one line."""
+
+    def setUp(self) -> None:
+        self.out = io.StringIO()
+
+    def logger(self, level: str = "info", log_format: str = "json") -> Logger:
+        """A logger whose events go through the observer only."""
+        return Logger("room.module", observer=LogPublisher(observer(self.out, level, log_format)))
+
+    def lines(self) -> list[dict[str, Any]]:
+        """What was written, parsed."""
+        return [json.loads(line) for line in self.out.getvalue().splitlines()]
+
+    def test_json(self) -> None:
+        """Level, time, caller and message first, in that order, then the fields that text can hold."""
+        self.logger().info("put {key} in {seconds}", key="a", seconds=0.5, many=3, good=True, other=object())
+        [line] = self.lines()
+        self.assertEqual(["level", "ts", "caller", "msg", "key", "seconds", "many", "good"], list(line))
+        self.assertEqual(
+            ["info", "room.module", "put a in 0.5"], [line["level"], line["caller"], line["msg"]]
+        )
+        self.assertRegex(line["ts"], r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z$")
+
+    def test_compact(self) -> None:
+        """No blanks between names and values, so what is searched for in etcd's log is found."""
+        self.logger().warn("x", count=3, names=["a", "b"])
+        self.assertIn('{"level":"warn","ts":"', self.out.getvalue())
+        self.assertIn(',"msg":"x","count":3,"names":["a","b"]}\n', self.out.getvalue())
+
+    def test_broken_plugin(self) -> None:
+        """A plugin that cannot be loaded is one warning with its file and reason, however often it is met."""
+        place = self.mktemp()
+        package = os.path.join(place, "plugins_of_others")
+        os.makedirs(package)
+        for name, text in {"__init__.py": "", "other.py": "import notthere\n"}.items():
+            with open(os.path.join(package, name), "w") as file:
+                file.write(text)
+        self.patch(sys, "path", [place, *sys.path])
+        plugins = import_module("plugins_of_others")
+        self.addCleanup(sys.modules.pop, "plugins_of_others")
+        heard = observer(self.out, "info", "json")
+        with capturedLogs() as events:
+            for _ in range(3):
+                self.assertEqual([], list(getPlugins(IBackendFactory, plugins)))
+        self.flushLoggedErrors(ImportError)
+        for event in events:
+            heard(event)
+        [line] = self.lines()
+        self.assertEqual("warn", line["level"])
+        self.assertIn("other.py: No module named 'notthere'", line["msg"])
+
+    def test_time(self) -> None:
+        """Times are in UTC, to the microsecond."""
+        line = as_json_line({"log_time": 1700000000.25, "log_level": LogLevel.info, "log_format": "x"})
+        self.assertEqual("2023-11-14T22:13:20.250000Z", json.loads(line)["ts"])
+
+    def test_own_names(self) -> None:
+        """A field cannot overwrite what the line itself says."""
+        self.logger().info("text", msg="other", ts="other", caller="other")
+        [line] = self.lines()
+        self.assertEqual(["info", "room.module", "text"], [line["level"], line["caller"], line["msg"]])
+
+    def test_levels(self) -> None:
+        """Each level shows itself and what is above it; critical is called fatal, as etcd does."""
+        expected = {
+            "debug": ["debug", "info", "warn", "error", "fatal"],
+            "info": ["info", "warn", "error", "fatal"],
+            "warn": ["warn", "error", "fatal"],
+            "error": ["error", "fatal"],
+            "dpanic": ["fatal"],
+            "panic": ["fatal"],
+            "fatal": ["fatal"],
+        }
+        for level, shown in expected.items():
+            self.out = io.StringIO()
+            logger = self.logger(level)
+            for emit in (logger.debug, logger.info, logger.warn, logger.error, logger.critical):
+                emit("x")
+            self.assertEqual(shown, [line["level"] for line in self.lines()], level)
+
+    def test_failure(self) -> None:
+        """A failure comes with its traceback, in the message of one line."""
+        try:
+            raise ZeroDivisionError("by nought")
+        except ZeroDivisionError:
+            self.logger().failure("It broke", Failure())
+        [line] = self.lines()
+        self.assertEqual("error", line["level"])  # fatal is what stops the member
+        self.assertTrue(line["msg"].startswith("It broke\nTraceback"), line["msg"])
+        self.assertIn("ZeroDivisionError: by nought", line["msg"])
+
+    def test_etcds_words(self) -> None:
+        """What etcd says is the message, letter by letter; details are fields, with etcd's dashes."""
+        log_event(
+            self.logger().info,
+            "added member",
+            added_peer_id="8e9",
+            added_peer_peer_urls=["http://a", "http://b"],
+        )
+        [line] = self.lines()
+        self.assertEqual("added member", line["msg"])
+        self.assertEqual(
+            ("8e9", ["http://a", "http://b"]), (line["added-peer-id"], line["added-peer-peer-urls"])
+        )
+
+    def test_etcds_words_in_other_logs(self) -> None:
+        """A log that shows only the text of an event has the details there."""
+        events: list[LogEvent] = []
+        log = Logger("room", observer=events.append)
+        log_event(log.info, "added member", added_peer_id="{x}", took=seconds(0.25))
+        self.assertEqual(
+            ["added member added_peer_id={x} took=0.25s"], [formatEvent(event) for event in events]
+        )
+
+    def test_twisteds_own_events(self) -> None:
+        """What Twisted says of itself is told only in case of trouble, or to who wants to know everything."""
+        told = {}
+        for level in ("debug", "info", "error"):
+            self.out = io.StringIO()
+            publisher = LogPublisher(observer(self.out, level, "json"))
+            for namespace in ("twisted.scripts.x", "twisted.web.client._HTTP11ClientFactory"):
+                log = Logger(namespace, observer=publisher)
+                log.info("twistd {version} starting up", version="26")
+                log.error("Something else")
+            told[level] = [line["msg"] for line in self.lines()]
+            self.assertTrue(all(set(line) == {"level", "ts", "caller", "msg"} for line in self.lines()))
+        self.assertEqual(["Something else"] * 2, told["info"])
+        self.assertEqual(["Something else"] * 2, told["error"])
+        self.assertEqual(["twistd 26 starting up", "Something else"] * 2, told["debug"])
+
+    def test_ports(self) -> None:
+        """Ports tell of themselves by the older log, which others may use, too."""
+        said = ("Site (TLS) starting on 2379", "(TCP Port 2379 Closed)", "a plugin is starting")
+        for level, expected in (("info", 1), ("debug", 3)):
+            self.out = io.StringIO()
+            publisher = LogPublisher(observer(self.out, level, "json"))
+            for text in said:
+                publishToNewObserver(
+                    publisher, {"message": (text,), "time": 0.0, "isError": 0}, textFromEventDict
+                )
+            self.assertEqual(list(said[-expected:]), [line["msg"] for line in self.lines()])
+
+    def test_console(self) -> None:
+        """Text for people, as etcd's: the same, separated by tabs, with the fields at the end."""
+        self.logger(log_format="console").info("hello {name}", name="you")
+        self.logger(log_format="console").info("bye")
+        first, second = self.out.getvalue().splitlines()
+        self.assertRegex(first, r'^\d{4}-\S+Z\tinfo\troom\.module\thello you\t\{"name": "you"\}$')
+        self.assertRegex(second, r"^\d{4}-\S+Z\tinfo\troom\.module\tbye$")
+
+    def test_what_a_client_sends(self) -> None:
+        """Whatever a text of a client's is, it is one line, and no terminal obeys it."""
+        texts = ("a\nlevel\tb", "\x1b[2J", "\r\n{oops", "\udcff\u2028\x9b", "%s {0!r} {}", "\0\x7f", '"}\n{"')
+        for log_format in ("json", "console"):
+            for text in texts:
+                self.out = io.StringIO()
+                self.logger(log_format=log_format).warn("refused: {reason}", reason=text)
+                written = self.out.getvalue()
+                self.assertEqual(
+                    1, len([line for line in written.split("\n") if line[:1] not in ("", "\t")]), text
+                )
+                self.assertNotRegex(written, "[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028]")
+                written.encode()
+
+    def test_legacy_events(self) -> None:
+        """What observers of Twisted's older kind add to an event is not among its fields."""
+        older_first = LogPublisher(
+            LegacyLogObserverWrapper(lambda event: None), observer(self.out, "info", "json")
+        )
+        Logger("room", observer=older_first).info("it {what}", what="starts")
+        [line] = self.lines()
+        self.assertEqual({"level", "ts", "caller", "msg", "what"}, set(line))
+        self.assertEqual("it starts", line["msg"])
+
+    def test_flushed(self) -> None:
+        """Each line leaves at once, since the next one may be the last."""
+        flushed: list[str] = []
+        self.out.flush = lambda: flushed.append(self.out.getvalue())  # type: ignore[method-assign]
+        self.logger().info("one")
+        self.assertEqual([self.out.getvalue()], flushed)

@@ -1,1 +1,0 @@
-"""Tests of what the command lines have in common."""

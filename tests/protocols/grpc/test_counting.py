@@ -1,0 +1,83 @@
+"""Calls are counted by their labels, whatever becomes of them."""
+
+from __future__ import annotations
+
+from tests.protocols.client import START, data, headers, message, request, reset
+from tests.protocols.grpc.grpccase import ECHO, REFUSE, STREAM, WAIT, Case
+from twistedetcd.errors import Code
+from twistedetcd.protocols.grpc import counting
+from twistedetcd.protocols.grpc.counting import CallCounters, Totals
+from twistedetcd.protocols.grpc.server import Request
+
+
+class CountingTests(Case):
+    """One connection, whose calls are counted by their path."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.labels: list[bytes] = []
+        self.counters = CallCounters(self.label)
+        self.counters.in_progress.append(lambda: self.server.http2.streams.values())
+        self.server = self.connection(counters=self.counters)
+        self.say(START)
+
+    def label(self, asked: Request) -> bytes | None:
+        path = asked.metadata(b":path") or b""
+        self.labels.append(path)
+        return None if path == b"/no" else path
+
+    def totals(self, path: bytes) -> Totals:
+        return self.counters.totals()[path]
+
+    def test_unary(self) -> None:
+        """A call counts when it begins, and as OK once it is answered."""
+        self.say(
+            headers(1, request(WAIT)), data(1, message(b"a")), headers(3, request()), data(3, message(b"b"))
+        )
+        self.assertEqual(Totals(1, 0, 0, {Code.OK: 0}), self.totals(WAIT))
+        self.assertEqual(Totals(1, 0, 0, {Code.OK: 1}), self.totals(ECHO))
+        self.waiting[0][0].reply(b"")
+        self.assertEqual({Code.OK: 1}, self.totals(WAIT).handled)
+
+    def test_once_for_a_header_list(self) -> None:
+        """The label is made once, however many calls have the same headers."""
+        for stream in (1, 3, 5):
+            self.say(headers(stream, request()), data(stream, message(b"")))
+        self.assertEqual((3, [ECHO]), (self.totals(ECHO).started, self.labels))
+
+    def test_failures(self) -> None:
+        """Each other end counts under its status: refused, given up by the client, out of time, lost."""
+        self.say(
+            *(
+                part
+                for stream in (1, 3, 5, 7)
+                for part in (headers(stream, request(WAIT)), data(stream, message(b"")))
+            )
+        )
+        self.waiting[0][0].fail(Code.NOT_FOUND, "no")
+        self.say(reset(3))
+        self.waiting[2][0].break_off(Code.DEADLINE_EXCEEDED, "late")
+        self.server.lost()
+        expected = {Code.OK: 0, Code.NOT_FOUND: 1, Code.CANCELLED: 2, Code.DEADLINE_EXCEEDED: 1}
+        self.assertEqual(Totals(4, 0, 0, expected), self.totals(WAIT))
+
+    def test_streams(self) -> None:
+        """Messages both ways are counted, in whatever pieces they come."""
+        self.say(headers(1, request(STREAM)), data(1, message(b"a"), end=False))
+        self.say(data(1, message(b"b") + message(b"c"), end=False))
+        call = self.receivers[0].call
+        call.send(b"d")
+        call.send_prefixed(message(b"e") + message(b"f"), 2)
+        self.assertEqual(Totals(1, 3, 3, {Code.OK: 0}), self.totals(STREAM))
+        call.finish()
+        self.assertEqual({Code.OK: 1}, self.totals(STREAM).handled)
+        self.say(headers(3, request(REFUSE)))
+        self.assertEqual({Code.OK: 0, Code.UNAVAILABLE: 1}, self.totals(REFUSE).handled)
+
+    def test_not_counted(self) -> None:
+        """A call without a label is not counted, nor one with a new label once there are too many."""
+        self.patch(counting, "LABELS_MAX", 1)
+        for stream, path in ((1, ECHO), (3, b"/no"), (5, WAIT), (7, ECHO)):
+            self.say(headers(stream, request(path)), data(stream, message(b"")))
+        self.assertEqual([ECHO], list(self.counters.totals()))
+        self.assertEqual(2, self.totals(ECHO).started)

@@ -1,0 +1,156 @@
+"""The version that all members know."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.task import Clock
+from twisted.logger import capturedLogs, formatEvent
+from twisted.trial.unittest import SynchronousTestCase
+
+from twistedetcd.apply import request as kinds
+from twistedetcd.backends.memory import MemoryBackend
+from twistedetcd.cluster.members import Cluster, Member
+from twistedetcd.errors import EtcdError, NotPrimaryError, TimeoutError
+from twistedetcd.mvcc.pending import Pending
+from twistedetcd.server.coordination.versions import LOOK_SECONDS, Versions
+
+
+class Answering:
+    """The other members, and what they say."""
+
+    def __init__(self) -> None:
+        self.answers: dict[str, Any] = {}
+        self.says: dict[int, Any] = {}
+
+    def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
+        said = self.says.get(member, TimeoutError())
+        return fail(said) if isinstance(said, EtcdError) else succeed(said)
+
+
+class VersionsTests(SynchronousTestCase):
+    """A leader with two others."""
+
+    def setUp(self) -> None:
+        self.clock, self.peers = Clock(), Answering()
+        self.cluster = Cluster(Pending(MemoryBackend()))
+        for number in (1, 2, 3):
+            self.cluster.add(Member(number, (f"http://{number}:2380",)))
+        self.proposed: list[str] = []
+        peers: Any = self.peers
+        self.versions = Versions(self.clock, self.cluster, 1, "3.6.14", peers, self.propose)
+
+    def propose(self, kind: str, request: Any, waiter: Any) -> None:
+        self.proposed.append(
+            request.ver if kind == kinds.CLUSTER_VERSION_SET else f"{kind} {request.enabled}"
+        )
+
+    def test_the_lowest(self) -> None:
+        """The lowest version of all is what the cluster is."""
+        self.peers.says = {2: b"3.6.2", 3: b"3.5.9"}
+        self.versions.lead()
+        self.assertEqual(["3.5.0"], self.proposed)
+        self.assertEqual(b"3.6.14", self.successResultOf(self.peers.answers["version"](b"")))
+
+    def test_raised(self) -> None:
+        """It rises when the last one knows a newer one; while one does not answer it stays."""
+        self.cluster.set_version("3.5.0")
+        self.peers.says = {2: b"3.6.2"}
+        self.versions.lead()
+        self.peers.says[3] = b"nonsense"
+        self.clock.advance(LOOK_SECONDS)
+        self.assertEqual([], self.proposed)
+        self.peers.says[3] = b"3.6.0"
+        self.clock.advance(LOOK_SECONDS)
+        self.assertEqual(["3.6.0"], self.proposed)
+
+    def test_downgrade(self) -> None:
+        """The version is lowered while all run the higher one; the downgrade ends when none does any more."""
+        self.cluster.set_version("3.6.0")
+        self.cluster.set_downgrade("3.5.0")
+        self.patch(self.versions, "_own", "3.5.21")
+        self.peers.says = {2: b"3.6.2", 3: b"3.6.14"}
+        self.versions.lead()
+        self.assertEqual([], self.proposed, "one that runs it already would be two lower than itself")
+        self.patch(self.versions, "_own", "3.6.14")
+        self.clock.advance(LOOK_SECONDS)
+        self.assertEqual(["3.5.0"], self.proposed)
+        self.cluster.set_version("3.5.0")
+        self.patch(self.versions, "_own", "3.5.21")
+        for others in ({2: b"3.6.2", 3: b"3.5.2"}, {2: b"3.5.1"}):
+            self.peers.says = dict(others)
+            self.clock.advance(LOOK_SECONDS)
+        self.assertEqual(["3.5.0"], self.proposed)
+        self.peers.says[3] = b"3.5.2"
+        self.clock.advance(LOOK_SECONDS)
+        self.assertEqual(["3.5.0", "downgrade_info_set False"], self.proposed)
+
+    def test_downgrade_check_time(self) -> None:
+        """Whether a downgrade is over is looked at no more often than told, and never for 0."""
+        self.cluster.set_version("3.5.0")
+        self.cluster.set_downgrade("3.5.0")
+        peers: Any = self.peers
+        for seconds, looks in ((0.0, 99), (3 * LOOK_SECONDS, 3)):
+            self.versions.stop()
+            self.peers.says = {2: b"3.6.2", 3: b"3.5.2"}
+            self.versions = Versions(self.clock, self.cluster, 1, "3.5.9", peers, self.propose, seconds)
+            self.versions.lead()
+            self.peers.says = {2: b"3.5.2", 3: b"3.5.2"}
+            for _ in range(looks - 1):
+                self.clock.advance(LOOK_SECONDS)
+                self.assertEqual([], self.proposed)
+        self.clock.advance(LOOK_SECONDS)
+        self.assertEqual(["downgrade_info_set False"], self.proposed)
+
+    def test_only_in_office(self) -> None:
+        """Who does not lead any more proposes none, also not for an answer that comes late."""
+        late: list[Deferred[bytes]] = [Deferred(), Deferred()]
+        asked = iter(late)
+        self.patch(self.peers, "ask", lambda *_: next(asked))
+        self.versions.lead()
+        self.versions.stop()
+        for answer in late:
+            answer.callback(b"3.6.0")
+        self.assertEqual(([], []), (self.proposed, self.clock.getDelayedCalls()))
+
+    def test_told(self) -> None:
+        """Each change that is applied is logged, once."""
+        with capturedLogs() as events:
+            for version, target in (
+                ("3.5.0", ""),
+                ("3.5.0", ""),
+                ("3.6.0", ""),
+                ("3.6.0", "3.5.0"),
+                ("3.6.0", ""),
+                ("3.6.0", "3.5.0"),
+                ("3.5.0", "3.5.0"),
+                ("3.5.0", ""),
+            ):
+                self.cluster.set_version(version)
+                self.cluster.set_downgrade(target)
+                self.versions.applied()
+        self.assertEqual(
+            [
+                "set initial cluster version cluster_version=3.5.0",
+                "updated cluster version from=3.5.0 to=3.6.0",
+                "the cluster is to be downgraded target_version=3.5.0",
+                "the downgrade was cancelled target_version=3.5.0",
+                "the cluster is to be downgraded target_version=3.5.0",
+                "updated cluster version from=3.6.0 to=3.5.0",
+                "the cluster has been downgraded cluster_version=3.5.0",
+            ],
+            [formatEvent(event) for event in events],
+        )
+
+    def test_refused(self) -> None:
+        """A proposal that is not taken is made again at the next look."""
+        self.peers.says = {2: b"3.6.2", 3: b"3.6.2"}
+        self.patch(self.versions, "_propose", self.refuse)
+        self.versions.lead()
+        self.patch(self.versions, "_propose", self.propose)
+        self.clock.advance(LOOK_SECONDS)
+        self.assertEqual(["3.6.0"], self.proposed)
+
+    def refuse(self, *_: Any) -> None:
+        raise NotPrimaryError

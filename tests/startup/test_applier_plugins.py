@@ -1,0 +1,97 @@
+"""The links that plugins put before the store."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+from twisted.trial.unittest import SynchronousTestCase
+from zope.interface import implementer
+
+from twistedetcd.apply import request as kinds
+from twistedetcd.apply.chain import chain
+from twistedetcd.apply.request import Encoder, PlainPut, Request
+from twistedetcd.apply.txn import PUT, Transaction
+from twistedetcd.errors import EmptyKeyError, MemberError
+from twistedetcd.interfaces import IApplier
+from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
+from twistedetcd.raft.types import Entry
+from twistedetcd.startup import applier_plugins
+from twistedetcd.util.work import finish
+
+
+@implementer(IApplier)
+class Recorder:
+    """
+    Notes what it is given.
+
+    Args:
+        following: The next link, if there is one.
+    """
+
+    def __init__(self, following: IApplier | None = None, **options: Any) -> None:
+        self.options = options
+        self.following = following
+        self.seen: list[Request] = []
+
+    def apply(self, request: Request, context: Any) -> Any:
+        self.seen.append(request)
+        return b"done" if self.following is None else self.following.apply(request, context)
+
+
+class LinksTests(SynchronousTestCase):
+    """What a plugin was promised."""
+
+    def test_messages(self) -> None:
+        """A plugin's link gets each request as a protobuf message, also what was taken apart."""
+        made: list[Recorder] = []
+
+        def link(following: IApplier, **options: Any) -> Recorder:
+            made.append(Recorder(following, **options))
+            return made[-1]
+
+        factory = SimpleNamespace(name="recorder", changes_results=False, link=link)
+        self.patch(applier_plugins, "chosen", lambda flag, word: (factory, {"size": 3}))
+        store = Recorder()
+        applier = chain(store, applier_plugins.ApplierPlugins("recorder:size=3").before_store(""))
+        put, delete = PutRequest(key=b"k", value=b"v"), DeleteRangeRequest(key=b"k")
+        txn = TxnRequest(success=[RequestOp(request_put=put)])
+        requests = [
+            Request(kinds.PUT, PlainPut(b"k", b"v"), "alice", 7),
+            Request(kinds.PUT, put),
+            Request(kinds.DELETE_RANGE, delete),
+            Request(kinds.TXN, Transaction([], [(PUT, PlainPut(b"k", b"v"))], []), "alice", 7),
+        ]
+        entry = Entry(1, 1, Encoder(1).encode(kinds.TXN, txn.SerializeToString()))
+        self.assertEqual([b"done"] * 4, [applier.apply(request, entry) for request in requests])
+        expected = [
+            Request(kinds.PUT, put, "alice", 7),
+            *requests[1:3],
+            Request(kinds.TXN, txn, "alice", 7),
+        ]
+        (recorder,) = made
+        self.assertEqual(({"size": 3}, expected, expected), (recorder.options, recorder.seen, store.seen))
+
+    def test_failure(self):
+        """A plugin's exception, also in sliced work, names the plugin and the entry; a rejection passes."""
+
+        def at_once(request, entry):
+            raise request.message
+
+        def later(request, entry):
+            yield
+            raise request.message
+
+        def run(apply, error):
+            plugin = Recorder()
+            plugin.apply = apply
+            factory = SimpleNamespace(name="broken", changes_results=False, link=lambda following: plugin)
+            self.patch(applier_plugins, "chosen", lambda flag, word: (factory, {}))
+            applier = chain(Recorder(), applier_plugins.ApplierPlugins("broken").before_store(""))
+            finish(applier.apply(Request(kinds.PUT, error), Entry(1, 42)))
+
+        for apply in (at_once, later):
+            error = self.assertRaises(MemberError, run, apply, ZeroDivisionError())
+            self.assertIn("plugin 'broken' failed on log entry 42 (put): ZeroDivisionError", str(error))
+            self.assertEqual(1, len(self.flushLoggedErrors(ZeroDivisionError)))
+            self.assertRaises(EmptyKeyError, run, apply, EmptyKeyError())

@@ -1,0 +1,170 @@
+"""What a process tells of itself below ``/debug/``: numbers always, stacks and profiles if wanted."""
+
+from __future__ import annotations
+
+import cProfile
+import gc
+import io
+import json
+import os
+import pstats
+import resource
+import sys
+import threading
+import traceback
+from collections import Counter
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+from twisted.web.http import Request
+
+from twistedetcd.api.http.page import Page, error, later, text
+from twistedetcd.raft.types import Role
+from twistedetcd.server.member import EtcdServer
+
+VARS = b"/debug/vars"
+_PPROF = b"/debug/pprof/"
+_LISTED = _PPROF.removesuffix(b"/")
+"""Where some look for the list of profiles, and are sent on."""
+_STATES = {
+    Role.FOLLOWER: "StateFollower",
+    Role.CANDIDATE: "StateCandidate",
+    Role.LEADER: "StateLeader",
+    Role.PRE_CANDIDATE: "StatePreCandidate",
+}
+PROFILE_SECONDS, PROFILE_SECONDS_MAX = 30.0, 300.0
+LINES_MAX = 100
+
+
+class Debug(Page):
+    """
+    The pages, at etcd's paths.
+
+    Args:
+        member: The member.
+        clock: For how long a profile lasts.
+        profiles: Whether there are more than numbers: ``--enable-pprof``.
+    """
+
+    path = VARS
+
+    def __init__(self, member: EtcdServer, clock: IReactorTime, profiles: bool) -> None:
+        super().__init__(member)
+        self._clock = clock
+        self._profiling = False
+        self._pages = (
+            {b"": _index, b"cmdline": _command_line, b"goroutine": _threads, b"heap": _objects}
+            if profiles
+            else {}
+        )
+
+    def serves(self, path: bytes) -> bool:
+        """Whether there is such a page."""
+        name = path.removeprefix(_PPROF)
+        return path == VARS or (
+            bool(self._pages)
+            and (path == _LISTED or (path.startswith(_PPROF) and name in {*self._pages, b"profile"}))
+        )
+
+    def get(self, request: Request) -> bytes | int:
+        if request.path == VARS:
+            request.setHeader(b"Content-Type", b"application/json; charset=utf-8")
+            return json.dumps(self._numbers(), indent=1).encode()
+        if request.path == _LISTED:
+            _, mark, query = request.uri.partition(b"?")
+            request.setResponseCode(307)
+            request.setHeader(b"Location", _PPROF + mark + query)
+            return b""
+        name = request.path.removeprefix(_PPROF)
+        if name != b"profile":
+            return text(request, self._pages[name]().encode(errors="replace"))
+        try:
+            seconds = float(request.args.get(b"seconds", [b"%f" % PROFILE_SECONDS])[0])
+        except ValueError:
+            seconds = 0.0
+        if not 0 < seconds <= PROFILE_SECONDS_MAX:
+            return error(request, 400, b"seconds must be a number up to %d\n" % PROFILE_SECONDS_MAX)
+        if self._profiling:
+            return error(request, 500, b"Could not enable CPU profiling: it is in use\n")
+        return later(request, Deferred.fromCoroutine(self._profile(request, seconds)))
+
+    async def _profile(self, request: Request, seconds: float) -> bytes:
+        profile = cProfile.Profile()
+        self._profiling = True
+        profile.enable()
+        try:
+            await deferLater(self._clock, seconds)
+        finally:
+            profile.disable()
+            self._profiling = False
+        out = io.StringIO()
+        pstats.Stats(profile, stream=out).sort_stats("tottime").print_stats(LINES_MAX)
+        return text(request, out.getvalue().encode())
+
+    def _numbers(self) -> dict[str, Any]:
+        raft = self._member.node.raft.status()
+        usage = resource.getrusage(resource.RUSAGE_SELF)
+        return {
+            "cmdline": _command(),
+            "file_descriptor_limit": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+            "memstats": {
+                "MaxResidentKiB": usage.ru_maxrss,
+                "NumGC": _collections(),
+            },
+            "raft.status": {
+                "id": f"{self._member.identity.id:x}",
+                "term": raft.hard_state.term,
+                "vote": f"{raft.hard_state.vote:x}",
+                "commit": raft.hard_state.commit,
+                "lead": f"{raft.soft_state.lead:x}",
+                "raftState": _STATES[raft.soft_state.role],
+                "applied": self._member.applied_index,
+                "progress": {
+                    f"{member:x}": {
+                        "match": progress.match,
+                        "next": progress.next,
+                        "state": f"State{progress.state.name.title()}",
+                    }
+                    for member, progress in raft.progress.items()
+                },
+                "leadtransferee": f"{raft.lead_transferee:x}",
+            },
+        }
+
+
+def _index() -> str:
+    return (
+        "cmdline\ngoroutine  the stack of each thread\nheap  how many objects there are\nprofile?seconds=30\n"
+    )
+
+
+def _collections() -> list[int]:
+    """How often the garbage collector ran, by generation; nothing where Python does not count that."""
+    stats: Any = gc.get_stats()
+    return [one["collections"] for one in stats] if isinstance(stats, list) else []
+
+
+def _command() -> list[str]:
+    """The program and what was typed behind it: `sys.argv` may have words that it has added for twistd."""
+    words, program = sys.orig_argv, sys.argv[0]
+    return words[words.index(program) :] if program in words else words
+
+
+def _command_line() -> str:
+    return "\0".join(_command())
+
+
+def _threads() -> str:
+    names = {thread.ident: thread.name for thread in threading.enumerate()}
+    parts = [f"process {os.getpid()}, {len(names)} threads\n"]
+    for number, frame in sys._current_frames().items():
+        parts.append(f"{names.get(number, number)}:\n{''.join(traceback.format_stack(frame))}")
+    return "\n".join(parts)
+
+
+def _objects() -> str:
+    """Those that the garbage collector knows, by their types."""
+    counts = Counter(type(one).__qualname__ for one in gc.get_objects())
+    return "".join(f"{count:10} {name}\n" for name, count in counts.most_common(LINES_MAX))

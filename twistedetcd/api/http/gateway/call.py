@@ -1,0 +1,250 @@
+"""A call that came as JSON, for the methods that gRPC's clients call."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+from google.protobuf.message import Message
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IPushProducer
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from twistedetcd.api.calls import terms
+from twistedetcd.api.http.gateway.mapping import SLICE_BYTES, encode, encode_slowly, text_of
+from twistedetcd.errors import Code, EtcdError
+from twistedetcd.interfaces import Work
+from twistedetcd.protocols.grpc.calls import UNREAD, Receiver, Request
+from twistedetcd.protocols.http2.hpack import Header
+
+STATUSES = {
+    Code.CANCELLED: 499,
+    Code.INVALID_ARGUMENT: 400,
+    Code.DEADLINE_EXCEEDED: 504,
+    Code.NOT_FOUND: 404,
+    Code.ALREADY_EXISTS: 409,
+    Code.PERMISSION_DENIED: 403,
+    Code.RESOURCE_EXHAUSTED: 429,
+    Code.FAILED_PRECONDITION: 400,
+    Code.ABORTED: 409,
+    Code.OUT_OF_RANGE: 400,
+    Code.UNIMPLEMENTED: 501,
+    Code.UNAVAILABLE: 503,
+    Code.UNAUTHENTICATED: 401,
+}
+"""The status of HTTP for each of gRPC's; 500 for the others."""
+
+
+class Waiting:
+    """What was written to a client that does not read."""
+
+    def __init__(self) -> None:
+        self.bytes = 0
+
+
+class _Client(NamedTuple):
+    """What a method may ask of the connection."""
+
+    common_name: str | None = None
+    peer: Any = None
+
+
+def described(metadata: Sequence[Header]) -> Request:
+    """What a method may ask of a request; ``metadata`` is what the client said beside it, as gRPC has it."""
+    request = Request(None, None, b"identity", tuple(metadata), None)
+    return request._replace(terms=terms(request))
+
+
+@implementer(IPushProducer)
+class JSONCall:
+    """
+    One call, with what the API's methods use of `twistedetcd.protocols.grpc.calls.Call`.
+
+    Args:
+        web: The request of `twisted.web`.
+        request: What `described` returns.
+        response: The class of the answer.
+        streams: Whether the answer has any number of messages.
+        run_slowly: Does work in slices, between which others have their turns.
+
+    Attributes:
+        receiver: Of a streaming method, once there is one.
+    """
+
+    receiver: Receiver | None = None
+    on_cancelled: Callable[[], None] | None = None
+    again: Callable[[], None] | None = None
+    queue: Waiting | None = None
+
+    def __init__(
+        self,
+        web: Any,
+        request: Request,
+        response: type[Message],
+        streams: bool,
+        run_slowly: Callable[[Work[Any]], Deferred[Any]],
+    ) -> None:
+        self._web = web
+        self._parse = response.FromString
+        self._streams = streams
+        self._run_slowly = run_slowly
+        self._only: bytes | None = None
+        self._begun = False
+        self.done = False
+        self.request = request
+        self.connection = _Client()
+        web.notifyFinish().addErrback(self._gone)
+
+    # The answer.
+
+    def reply(self, message: bytes) -> None:
+        """See `Call.reply`."""
+        if self.done:
+            return
+        if len(message) <= SLICE_BYTES:
+            self._end(200, encode(self._parse(message)))
+        elif not self._reserve(len(message)):
+            self.fail(Code.RESOURCE_EXHAUSTED, UNREAD)
+        else:
+            encoding = self._run_slowly(encode_slowly(self._parse(message)))
+            self.on_cancelled = encoding.cancel
+            encoding.addCallback(lambda pieces: self._end(200, b"".join(pieces)))
+            encoding.addErrback(self._not_encoded)
+
+    def _reserve(self, length: int) -> bool:
+        """Whether a response may wait to be encoded.  Only HTTP/2 has several at a time, and so a limit."""
+        reserve = getattr(getattr(self._web, "transport", None), "reserve", None)
+        return reserve is None or bool(reserve(length))
+
+    def _not_encoded(self, failure: Failure) -> None:
+        """The client has gone, or the member stops."""
+        error = failure.value
+        if isinstance(error, EtcdError):
+            self.fail(error.code, error.message)
+        else:
+            failure.trap(CancelledError)
+
+    def reply_in_parts(self, parts: Sequence[bytes]) -> None:
+        """See `Call.reply_in_parts`."""
+        self.reply(b"".join(parts))
+
+    def send(self, message: bytes) -> int:
+        """
+        See `twistedetcd.protocols.grpc.server.Call.send`; what lasts long is a stream, also with one answer.
+        """
+        if self.done:
+            return 0
+        if not self._streams:
+            self._only = message
+            return 0
+        return self._write(b'{"result":%b}\n' % encode(self._parse(message)))
+
+    def send_prefixed(self, messages: bytes, count: int = 1) -> int:
+        """See `Call.send_prefixed`."""
+        at = 0
+        while at < len(messages):
+            end = at + 5 + int.from_bytes(messages[at + 1 : at + 5], "big")
+            self.send(messages[at + 5 : end])
+            at = end
+        return 0 if self.queue is None else self.queue.bytes
+
+    def finish(self, trailers: Sequence[Header] = ()) -> None:
+        """See `twistedetcd.protocols.grpc.server.Call.finish`."""
+        if not self._streams:
+            self.reply(self._only or b"")
+        elif not self.done:
+            if not self._begun:
+                self._web.responseHeaders.removeHeader(b"Content-Type")
+                self._web.defaultContentType = None
+            self._over()
+
+    def fail(self, code: Code, message: str, *more: Any) -> None:
+        """See `twistedetcd.protocols.grpc.server.Call.fail`."""
+        if self.done:
+            return
+        status = STATUSES.get(code, 500)
+        error = {"code": int(code), "message": message}
+        if not self._streams:
+            if status == 401:
+                self._web.setHeader(
+                    b"Www-Authenticate", " ".join(message.split()).encode("latin-1", "replace")
+                )
+            self._end(status, text_of(error))
+            return
+        self._begin(status)
+        self._write(b'{"error":%b}\n' % text_of(error))
+        self._over()
+
+    def break_off(self, code: Code, message: str) -> None:
+        """See `Call.break_off`."""
+        if not self.done:
+            self.fail(code, message)
+            self._tell_cancelled()
+
+    def _end(self, status: int, body: bytes) -> None:
+        if not self.done:
+            self._web.setHeader(b"Content-Length", b"%d" % len(body))
+            self._begin(status)
+            self._web.write(body)
+            self._over()
+
+    def _begin(self, status: int) -> None:
+        if self._begun:
+            return
+        self._begun = True
+        self._web.setResponseCode(status)
+        self._web.setHeader(b"Content-Type", b"application/json")
+        if status == 200:
+            self._web.setHeader(b"Grpc-Metadata-Content-Type", b"application/grpc")
+        if self._streams:
+            self._web.registerProducer(self, True)
+
+    def _write(self, line: bytes) -> int:
+        self._begin(200)
+        self._web.write(line)
+        if self.queue is None:
+            return 0
+        self.queue.bytes += len(line)
+        return self.queue.bytes
+
+    def _over(self) -> None:
+        self.done = True
+        self.again = None  # it refers to this call; the cycle would delay freeing both
+        if self._streams and self._begun:
+            self._web.unregisterProducer()
+        self._web.finish()
+
+    # The client.
+
+    def pause(self) -> None:
+        """See `twistedetcd.protocols.grpc.server.Call.pause`."""
+        self._web.pauseProducing()
+
+    def resume(self) -> None:
+        """See `twistedetcd.protocols.grpc.server.Call.resume`."""
+        self._web.resumeProducing()
+
+    def pauseProducing(self) -> None:
+        """Note that the client does not read."""
+        self.queue = self.queue or Waiting()
+
+    def resumeProducing(self) -> None:
+        """Go on with a client that has read what waited."""
+        self.queue = None
+        if self.receiver is not None and not self.done:
+            self.receiver.writable()
+
+    def stopProducing(self) -> None:
+        """The connection is lost, of which `_gone` hears, too."""
+
+    def _gone(self, reason: object) -> None:
+        if not self.done:
+            self.done = True
+            self._tell_cancelled()
+
+    def _tell_cancelled(self) -> None:
+        if self.receiver is not None:
+            self.receiver.cancelled()
+        elif self.on_cancelled is not None:
+            self.on_cancelled()

@@ -1,0 +1,302 @@
+"""
+Protobuf's JSON, as etcd's gateway reads and writes it.
+
+Not by protobuf's own library: that takes a text which is no base64 for an empty one, and writes other names.
+"""
+
+from __future__ import annotations
+
+import json
+from binascii import Error as Base64Error
+from binascii import a2b_base64, b2a_base64
+from collections.abc import Callable, Iterator, Mapping
+from decimal import Decimal, InvalidOperation
+from functools import cache
+from typing import Any, NamedTuple
+
+from google.protobuf.descriptor import Descriptor, FieldDescriptor
+from google.protobuf.message import Message
+
+from twistedetcd.interfaces import Work
+from twistedetcd.util.descriptors import is_repeated
+
+_KINDS = {
+    FieldDescriptor.TYPE_INT32: ("int32", -(1 << 31), (1 << 31) - 1),
+    FieldDescriptor.TYPE_UINT32: ("uint32", 0, (1 << 32) - 1),
+    FieldDescriptor.TYPE_INT64: ("int64", -(1 << 63), (1 << 63) - 1),
+    FieldDescriptor.TYPE_UINT64: ("uint64", 0, (1 << 64) - 1),
+}
+_AS_TEXT = {FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64}  # JSON's numbers have 53 bits
+_SPACE = " \t\r\n"
+SLICE_BYTES = 128 * 1024
+"""How much of a large message is written at once: some 3 ms of work where keys are small."""
+
+
+class MappingError(ValueError):
+    """A text that is no such message; the text says why, in words like those of Go's library."""
+
+
+class _Object(list[tuple[str, Any]]):
+    """A JSON object: pairs, since a name may be there twice."""
+
+
+def _no_number(text: str) -> None:
+    raise MappingError(f"proto: syntax error: unexpected token {text}")
+
+
+_DECODER = json.JSONDecoder(object_pairs_hook=_Object, parse_float=Decimal, parse_constant=_no_number)
+
+
+def documents(body: bytes) -> Iterator[Any]:
+    """
+    Read the JSON documents in a body, one after the other.
+
+    Raises:
+        MappingError: One of them is none.
+    """
+    try:
+        text = body.decode()
+    except UnicodeDecodeError as error:
+        raise MappingError(f"proto: invalid UTF-8 in JSON: {error.reason}") from error
+    at, end = 0, len(text)
+    while True:
+        while at < end and text[at] in _SPACE:
+            at += 1
+        if at == end:
+            return
+        try:
+            document, at = _DECODER.raw_decode(text, at)
+        except json.JSONDecodeError as error:
+            raise MappingError(f"proto: syntax error in JSON: {error}") from error
+        except RecursionError:
+            raise MappingError("proto: JSON is nested too deep") from None
+        yield document
+
+
+# Into a message.
+
+
+class _Field(NamedTuple):
+    descriptor: FieldDescriptor
+    read: Callable[[Any], Any]
+    """Returns the value; ``None`` to leave the field alone."""
+
+
+@cache
+def _fields(message: Descriptor) -> Mapping[str, _Field]:
+    """The fields of a kind of messages by their names, of which most have two."""
+    found = {}
+    for field in message.fields:
+        found[field.name] = found[field.camelcase_name] = found[field.json_name] = _Field(
+            field, _reader(field)
+        )
+    return found
+
+
+def decode(document: Any, message: Message) -> None:
+    """
+    Fill a message.  Fields that it does not have are ignored.
+
+    Raises:
+        MappingError: The document is no object, or a value does not fit its field.
+    """
+    if not isinstance(document, _Object):
+        raise MappingError(f"proto: syntax error: unexpected token {json.dumps(document, default=str)[:20]}")
+    known: Mapping[str, _Field] = _fields(message.DESCRIPTOR)
+    seen: set[Any] = set()
+    for name, value in document:
+        field = known.get(name)
+        if field is None:
+            continue
+        number: Any = field.descriptor.number
+        if number in seen:
+            raise MappingError(f"proto: duplicate field {name}")
+        seen.add(number)
+        if value is None:
+            continue
+        if (group := field.descriptor.containing_oneof) is not None:
+            if group.name in seen:
+                raise MappingError(f"proto: error parsing {name}, oneof {group.full_name} is already set")
+            seen.add(group.name)
+        _set(message, field, value)
+
+
+def _set(message: Message, field: _Field, value: Any) -> None:
+    descriptor, name = field.descriptor, field.descriptor.name
+    is_message = descriptor.message_type is not None
+    if is_repeated(descriptor):
+        if not isinstance(value, list) or isinstance(value, _Object):
+            raise _unfit(descriptor, value)
+        into = getattr(message, name)
+        for item in value:
+            if is_message:
+                decode(item, into.add())
+            elif (read := field.read(item)) is not None:
+                into.append(read)
+    elif is_message:
+        inner = getattr(message, name)
+        inner.SetInParent()
+        decode(value, inner)
+    elif (read := field.read(value)) is not None:
+        setattr(message, name, read)
+
+
+def _unfit(field: FieldDescriptor, value: Any) -> MappingError:
+    kind = _KINDS[field.type][0] if field.type in _KINDS else field.type
+    names = {
+        FieldDescriptor.TYPE_BYTES: "bytes",
+        FieldDescriptor.TYPE_BOOL: "bool",
+        FieldDescriptor.TYPE_STRING: "string",
+    }
+    shown = json.dumps(value, default=str)[:40]
+    return MappingError(
+        f"proto: invalid value for {names.get(field.type, kind)} field {field.json_name}: {shown}"
+    )
+
+
+def _reader(field: FieldDescriptor) -> Callable[[Any], Any]:
+    kind = field.type
+    if kind in _KINDS:
+        _, lowest, highest = _KINDS[kind]
+        return lambda value: _whole(field, value, lowest, highest)
+    if kind == FieldDescriptor.TYPE_BYTES:
+        return lambda value: _bytes(field, value)
+    if kind == FieldDescriptor.TYPE_ENUM:
+        return lambda value: _enum(field, value)
+    fits = _is_bool if kind == FieldDescriptor.TYPE_BOOL else _is_text
+
+    def read(value: Any) -> Any:
+        if not fits(value):
+            raise _unfit(field, value)
+        return value
+
+    return read
+
+
+def _is_bool(value: Any) -> bool:
+    return type(value) is bool
+
+
+def _is_text(value: Any) -> bool:
+    """Whether a value is a text without half a character, which JSON can write."""
+    return type(value) is str and not any("\ud800" <= letter <= "\udfff" for letter in value)
+
+
+def _whole(field: FieldDescriptor, value: Any, lowest: int, highest: int) -> int:
+    number = value
+    if type(number) is str:
+        try:
+            number = int(number) if number.isdecimal() and number.isascii() else Decimal(number)
+        except InvalidOperation:
+            raise _unfit(field, value) from None
+        if value != value.strip() or value[:1] == "+" or "_" in value:
+            raise _unfit(field, value)
+    if (
+        type(number) is Decimal
+        and number.is_finite()
+        and abs(number.adjusted()) < 30
+        and number == int(number)
+    ):
+        number = int(number)
+    if type(number) is not int or not lowest <= number <= highest:
+        raise _unfit(field, value)
+    return number
+
+
+def _bytes(field: FieldDescriptor, value: Any) -> bytes:
+    """Either alphabet of base64, with padding or without, as Go's library judges it."""
+    if type(value) is not str or not value.isascii():
+        raise _unfit(field, value)
+    text = value
+    if "-" in text or "_" in text:
+        if "+" in text or "/" in text:
+            raise _unfit(field, value)
+        text = text.replace("-", "+").replace("_", "/")
+    if len(text) % 4:
+        if "=" in text:
+            raise _unfit(field, value)
+        text = text.replace("\r", "").replace("\n", "")
+        text += "=" * (-len(text) % 4)
+    elif "\r" in text or "\n" in text:
+        text = text.replace("\r", "").replace("\n", "")
+    try:
+        return a2b_base64(text, strict_mode=True)
+    except Base64Error:
+        raise _unfit(field, value) from None
+
+
+def _enum(field: Any, value: Any) -> int | None:
+    if type(value) is str:
+        known = field.enum_type.values_by_name.get(value)
+        return None if known is None else int(known.number)
+    return _whole(field, value, -(1 << 31), (1 << 31) - 1)
+
+
+# Out of a message.
+
+
+@cache
+def _part(field: Any) -> tuple[bytes, Callable[[Any], bytes]]:
+    """What stands before a field's value, and what writes that."""
+    one: Callable[[Any], bytes]
+    if field.message_type is not None:
+        one = encode
+    elif field.type == FieldDescriptor.TYPE_BYTES:
+        one = _base64
+    elif field.type in _AS_TEXT:
+        one = b'"%d"'.__mod__
+    elif field.type == FieldDescriptor.TYPE_ENUM:
+        names = {number: text_of(known.name) for number, known in field.enum_type.values_by_number.items()}
+        one = lambda value: names.get(value) or b"%d" % value  # noqa: E731
+    else:
+        one = text_of
+    write = (lambda values: b"[%b]" % b",".join(map(one, values))) if is_repeated(field) else one
+    return b'"%b":' % field.name.encode(), write
+
+
+def _base64(value: bytes) -> bytes:
+    return b'"%b"' % b2a_base64(value, newline=False)
+
+
+def encode(message: Message) -> bytes:
+    """A message as JSON, under the names of the ``.proto`` files; what is not set is left out."""
+    parts = []
+    for field, value in message.ListFields():
+        name, write = _part(field)
+        parts.append(name + write(value))
+    return b"{%b}" % b",".join(parts)
+
+
+def encode_slowly(message: Message) -> Work[list[bytes]]:
+    """The same for a large one, a slice at a time; returns the text in pieces."""
+    pieces = [b"{"]
+    length = 0
+    separator = b""
+    for field, value in message.ListFields():
+        name, write = _part(field)
+        pieces.append(separator + name)
+        separator = b","
+        if field.message_type is None:
+            pieces.append(write(value))
+            continue
+        start = b"[" if is_repeated(field) else b""
+        for one in value if is_repeated(field) else (value,):
+            pieces.append(start)
+            start = b","
+            if one.ByteSize() > SLICE_BYTES:
+                pieces += yield from encode_slowly(one)
+                continue
+            pieces.append(encode(one))
+            length += len(pieces[-1])
+            if length > SLICE_BYTES:
+                length = 0
+                yield
+        if is_repeated(field):
+            pieces.append(b"]")
+    pieces.append(b"}")
+    return pieces
+
+
+def text_of(document: Any) -> bytes:
+    """JSON without spaces."""
+    return json.dumps(document, separators=(",", ":"), ensure_ascii=False).encode(errors="replace")

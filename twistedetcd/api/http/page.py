@@ -1,0 +1,113 @@
+"""What the HTTP/1.1 pages share: a path, the methods that it allows, and errors as Go's server has them."""
+
+from __future__ import annotations
+
+from posixpath import normpath
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+from twisted.web.http import Request
+from twisted.web.resource import Resource
+from twisted.web.server import NOT_DONE_YET
+
+from twistedetcd.api.http.cors import OriginPolicy
+from twistedetcd.server.member import EtcdServer
+
+_MISDIRECTED = (
+    b"This member is not known by the name in the Host header.  Somebody may have pointed that name to it, "
+    b"to have your browser read what is here (CVE-2018-5702).\nIf it is right, add it to --host-whitelist.\n"
+)
+
+
+class Page(Resource):
+    """Answers 404 for unknown paths; real pages override `path` and `get`."""
+
+    isLeaf = True
+    path: bytes | None = None
+    visitors: OriginPolicy | None = None
+    """Which pages of other origins may use it; ``None`` where no browser is expected."""
+    methods: tuple[bytes, ...] | None = (b"GET",)
+    """The allowed methods; ``None`` for all."""
+    compressed = False
+    """Whether clients that ask for it get the answer compressed."""
+
+    def __init__(self, member: EtcdServer) -> None:
+        super().__init__()
+        self._member = member
+
+    def render(self, request: Request) -> bytes | int:
+        body = self._body(request)
+        if request.method != b"HEAD" or isinstance(body, int):
+            return body
+        # Site would log that it drops the body.
+        request.write(body)
+        request.finish()
+        return NOT_DONE_YET
+
+    def _body(self, request: Request) -> bytes | int:
+        if self.visitors is not None:
+            if not request.isSecure() and not self.visitors.know(request.getHeader(b"host")):
+                return error(request, 421, _MISDIRECTED)
+            for name, value in self.visitors.headers(request.getHeader(b"origin")).items():
+                request.setHeader(name, value)
+            if request.method == b"OPTIONS":
+                return b""
+        if (cleaned := _cleaned(request.path)) != request.path:
+            _, mark, query = request.uri.partition(b"?")
+            request.setResponseCode(307)
+            request.setHeader(b"Location", cleaned + mark + query)
+            return b""
+        if not self.serves(request.path):
+            return error(request, 404, b"404 page not found\n")
+        if self.methods is not None and request.method not in self.methods:
+            request.setHeader(b"Allow", b"GET")
+            return error(request, 405, b"Method Not Allowed\n")
+        return self.get(request)
+
+    def serves(self, path: bytes) -> bool:
+        """Whether there is such a page: no trailing slash, and nothing below, unless overridden."""
+        return path == self.path
+
+    def get(self, request: Request) -> bytes | int:
+        """Answer a GET."""
+        raise NotImplementedError
+
+
+def _cleaned(path: bytes) -> bytes:
+    """A path without empty parts and dots; clients that wrote them are sent there, as by Go's server."""
+    if b"//" not in path and b"/." not in path:
+        return path
+    cleaned = normpath(b"/" + path.lstrip(b"/"))
+    return cleaned + b"/" if path.endswith(b"/") and cleaned != b"/" else cleaned
+
+
+def text(request: Request, body: bytes) -> bytes:
+    """Answer with plain text."""
+    request.setHeader(b"Content-Type", b"text/plain; charset=utf-8")
+    request.setHeader(b"Content-Length", b"%d" % len(body))
+    return body
+
+
+def error(request: Request, status: int, body: bytes) -> bytes:
+    """Answer with a status that is not 200, and with plain text that no browser takes for anything else."""
+    request.setResponseCode(status, b"Misdirected Request" if status == 421 else None)
+    request.setHeader(b"X-Content-Type-Options", b"nosniff")
+    return text(request, body)
+
+
+def later(request: Any, body: Deferred[bytes]) -> int:
+    """Answer when ``body`` fires, unless the client has hung up by then; if it fails, with status 500."""
+    gone: list[object] = []
+    request.notifyFinish().addErrback(gone.append)
+
+    def finish(body: bytes) -> None:
+        if not gone:
+            request.write(body)
+            request.finish()
+
+    def fail(failure: Failure) -> None:
+        request.processingFailed(failure)  # which logs it
+
+    body.addCallback(finish).addErrback(fail)
+    return NOT_DONE_YET

@@ -1,0 +1,196 @@
+"""
+The pages that monitors and Kubernetes ask how the member is: ``/health``, ``/livez`` and ``/readyz``.
+
+A check is a function in `CHECKS`, named there as its line in the answer is.
+
+Yours to change: add a check, and name it among those of a page.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Sequence
+from urllib.parse import parse_qs
+
+from prometheus_client.core import Metric
+from prometheus_client.registry import Collector
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+from twisted.web.http import Request
+
+from twistedetcd.api.http.page import Page, error, later, text
+from twistedetcd.api.metrics.families import counter, counters, gauges
+from twistedetcd.cluster.alarms import CORRUPT, name_of
+from twistedetcd.errors import BackendError, EtcdError
+from twistedetcd.server.member import EtcdServer
+
+Check = Callable[[EtcdServer], "str | Deferred[str]"]
+"""Returns why it fails; an empty text if it passes."""
+_log = Logger()
+
+
+def _data_corruption(member: EtcdServer) -> str:
+    return "alarm activated: CORRUPT" if member.alarms.is_active(CORRUPT) else ""
+
+
+def _serializable_read(member: EtcdServer) -> str:
+    view = member.store.read()
+    try:
+        next(view.scan(b"", b"", limit=1), None)
+    except BackendError as failure:
+        return str(failure)
+    finally:
+        view.end()
+    return ""
+
+
+def _linearizable_read(member: EtcdServer) -> Deferred[str]:
+    return member.caught_up(for_learners=True).addCallbacks(lambda _: "", _refusal)
+
+
+def _refusal(failure: Failure) -> str:
+    failure.trap(EtcdError)
+    return failure.getErrorMessage()
+
+
+def _non_learner(member: EtcdServer) -> str:
+    return "not supported for learner" if member.learner else ""
+
+
+CHECKS: dict[str, Check] = {
+    "data_corruption": _data_corruption,
+    "serializable_read": _serializable_read,
+    "linearizable_read": _linearizable_read,
+    "non_learner": _non_learner,
+}
+
+
+async def reason_of(name: str, member: EtcdServer) -> str:
+    """Why a check fails, if it does."""
+    reason = CHECKS[name](member)
+    return reason if isinstance(reason, str) else await reason
+
+
+class Results(Collector):
+    """How many checks passed and failed, under etcd's names."""
+
+    def __init__(self) -> None:
+        self.health = Counter({True: 0, False: 0})
+        """Of ``/health``: how often a member was healthy."""
+        self._checks: Counter[tuple[str, str, bool]] = Counter()
+        self._last: dict[tuple[str, str], bool] = {}
+
+    def add(self, page: str, check: str, passed: bool) -> None:
+        """Count one of ``/livez`` or ``/readyz``."""
+        self._checks[page, check, passed] += 1
+        self._last[page, check] = passed
+
+    def collect(self) -> Iterator[Metric]:
+        """Read what was counted by now."""
+        yield counter("etcd_server_health_success", "Times that /health was good.", self.health[True])
+        yield counter("etcd_server_health_failures", "Times that it was not.", self.health[False])
+        if self._last:
+            last = [({"type": page, "name": name}, passed) for (page, name), passed in self._last.items()]
+            yield gauges("etcd_server_healthcheck", "The last result of each check.", last)
+            yield counters(
+                "etcd_server_healthchecks_total",
+                "How often each check was made.",
+                [
+                    ({"type": page, "name": name, "status": "success" if passed else "error"}, count)
+                    for (page, name, passed), count in self._checks.items()
+                ],
+            )
+
+
+class Health(Page):
+    """Healthy while no alarm is active, there is a leader, and a linearizable read comes back."""
+
+    path = b"/health"
+
+    def __init__(self, member: EtcdServer, results: Results) -> None:
+        super().__init__(member)
+        self._results = results
+
+    def get(self, request: Request) -> int:
+        return later(request, Deferred.fromCoroutine(self._answer(request)))
+
+    async def _answer(self, request: Request) -> bytes:
+        query = _query(request)
+        serializable = query.get("serializable", [""])[0] == "true"
+        reason = await self._unhealthy(serializable, query.get("exclude", []))
+        self._results.health[not reason] += 1
+        body = json.dumps({"health": "false" if reason else "true", "reason": reason}, separators=(",", ":"))
+        return error(request, 503, body.encode() + b"\n") if reason else text(request, body.encode())
+
+    async def _unhealthy(self, serializable: bool, excluded: Collection[str]) -> str:
+        for alarm in self._member.alarms.active():
+            if name_of(alarm.alarm) not in excluded:
+                return f"ALARM {name_of(alarm.alarm)}"
+        if not serializable and not self._member.node.raft.lead:
+            return "RAFT NO LEADER"
+        reason = await reason_of("serializable_read" if serializable else "linearizable_read", self._member)
+        return reason and f"RANGE ERROR:{reason}"
+
+
+class Checks(Page):
+    """
+    Checks that all have to pass; each has a page of its own below.
+
+    Args:
+        member: The member.
+        results: Where they are counted.
+        name: The page's name, without a slash.
+        checks: Names of `CHECKS`.
+    """
+
+    def __init__(self, member: EtcdServer, results: Results, name: str, checks: Sequence[str]) -> None:
+        super().__init__(member)
+        self.path = b"/" + name.encode()
+        self._results = results
+        self._name = name
+        self._below = {b"/%s/%s" % (name.encode(), check.encode()): check for check in checks}
+
+    def serves(self, path: bytes) -> bool:
+        return path == self.path or path in self._below
+
+    def get(self, request: Request) -> int:
+        query = _query(request)
+        if request.path in self._below:
+            checks = [self._below[request.path]]
+        else:
+            excluded = set(query.get("exclude", []))
+            checks = [check for check in self._below.values() if check not in excluded]
+            if unknown := excluded - set(self._below.values()) - {""}:
+                _log.warn("/{page} has no such checks: {names}", page=self._name, names=sorted(unknown))
+        return later(request, Deferred.fromCoroutine(self._answer(request, checks, "verbose" in query)))
+
+    async def _answer(self, request: Request, checks: Sequence[str], verbose: bool) -> bytes:
+        # All begin at once, so that they share their turn.
+        begun = [(check, Deferred.fromCoroutine(reason_of(check, self._member))) for check in checks]
+        lines, healthy = "", True
+        for check, outcome in begun:
+            reason = await outcome
+            self._results.add(self._name, check, not reason)
+            healthy = healthy and not reason
+            lines += f"[-]{check} failed: {reason}\n" if reason else f"[+]{check} ok\n"
+        if not healthy:
+            return error(request, 503, lines.encode() + b"\n")
+        request.setHeader(b"X-Content-Type-Options", b"nosniff")
+        return text(request, (lines if verbose else "").encode() + b"ok\n")
+
+
+def _query(request: Request) -> dict[str, list[str]]:
+    """The parameters; unlike in ``request.args``, those without a value are there too."""
+    written = request.uri.partition(b"?")[2].decode("utf-8", "replace")
+    return parse_qs(written, keep_blank_values=True)
+
+
+def probes(member: EtcdServer, results: Results) -> list[Page]:
+    """The pages of a member."""
+    return [
+        Health(member, results),
+        Checks(member, results, "livez", ["serializable_read"]),
+        Checks(member, results, "readyz", list(CHECKS)),
+    ]

@@ -1,0 +1,181 @@
+"""
+The pages of the client port and the peer port.
+
+Clients get ``/version``, ``/metrics``, those in ``probes.py``, and the API as JSON below ``/v3/``; members
+``/members``, ``/version`` and ``/downgrade/enabled``.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from types import MappingProxyType
+
+from prometheus_client.registry import Collector
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.web.http import Request
+from twisted.web.resource import EncodingResourceWrapper, IResource, Resource
+from twisted.web.server import GzipEncoderFactory, Site
+
+from twistedetcd.api.http.cors import OriginPolicy
+from twistedetcd.api.http.debug import Debug
+from twistedetcd.api.http.gateway.resource import Gateway
+from twistedetcd.api.http.page import Page, error, later, text
+from twistedetcd.api.http.probes import Results, probes, reason_of
+from twistedetcd.api.metrics import CONTENT_TYPE, Metrics
+from twistedetcd.config import ETCD_VERSION
+from twistedetcd.errors import MemberError
+from twistedetcd.protocols.grpc.counting import CallCounters
+from twistedetcd.protocols.http1.site import BODY_BYTES_MAX as BODY_BYTES_MAX
+from twistedetcd.protocols.http1.site import Bodies, BoundedSite
+from twistedetcd.server.member import EtcdServer
+
+_API = b"/v3"
+
+
+class _Version(Page):
+    path = b"/version"
+
+    def get(self, request: Request) -> bytes:
+        request.setHeader(b"Content-Type", b"application/json")
+        versions = {
+            "etcdserver": ETCD_VERSION,
+            "etcdcluster": self._member.cluster.version or "not_decided",
+            "storage": self._member.cluster.storage_version,
+        }
+        return json.dumps(versions, separators=(",", ":")).encode()
+
+
+class _MetricsPage(Page):
+    """Any method is answered, as by etcd."""
+
+    path = b"/metrics"
+    methods = None
+    compressed = True
+
+    def __init__(self, member: EtcdServer, metrics: Metrics) -> None:
+        super().__init__(member)
+        self._metrics = metrics
+
+    def get(self, request: Request) -> bytes:
+        body = self._metrics.text()
+        request.setHeader(b"Content-Type", CONTENT_TYPE)
+        request.setHeader(b"Content-Length", b"%d" % len(body))
+        return body
+
+
+class _Members(Page):
+    """The list of members, for a new member that joins."""
+
+    path = b"/members"
+
+    def get(self, request: Request) -> bytes:
+        cluster = self._member.cluster
+        request.setHeader(b"Content-Type", b"application/json")
+        request.setHeader(b"X-Etcd-Cluster-ID", b"%x" % self._member.cluster_id)
+        return b"[" + b",".join([member.to_json() for member in cluster.members]) + b"]\n"
+
+
+class _Downgrade(Page):
+    """Whether the cluster is being downgraded, for members of etcd's kind: the answer is linearizable."""
+
+    path = b"/downgrade/enabled"
+
+    def get(self, request: Request) -> int:
+        return later(request, Deferred.fromCoroutine(self._answer(request)))
+
+    async def _answer(self, request: Request) -> bytes:
+        reason = await reason_of("linearizable_read", self._member)
+        if reason:
+            return error(request, 500, f"failed linearized read: {reason}\n".encode())
+        return text(request, b"true" if self._member.cluster.downgrade else b"false")
+
+
+class _Root(Resource):
+    def __init__(self, member: EtcdServer, pages: Iterable[Page], visitors: OriginPolicy | None) -> None:
+        super().__init__()
+        self._elsewhere = Page(member)
+        self._elsewhere.visitors = visitors
+        for page in pages:
+            assert page.path is not None, "it stands somewhere"
+            page.visitors = visitors
+            resource = EncodingResourceWrapper(page, [GzipEncoderFactory()]) if page.compressed else page
+            self.putChild(page.path.split(b"/")[1], resource)
+
+    def getChild(self, path: bytes, request: Request) -> Resource:
+        return self._elsewhere
+
+
+def site(
+    member: EtcdServer,
+    clock: IReactorTime,
+    counters: CallCounters | None = None,
+    feature_gates: Sequence[str] = (),
+    gateway: Gateway | None = None,
+    visitors: OriginPolicy | None = None,
+    profiles: bool = False,
+    more: Sequence[Collector] = (),
+    own: Mapping[bytes, IResource] = MappingProxyType({}),
+    body_bytes_max: int = BODY_BYTES_MAX,
+) -> Site:
+    """
+    The HTTP side of the client port.
+
+    Args:
+        member: The member.
+        clock: For time limits.
+        counters: As for `Metrics`.
+        feature_gates: Likewise.
+        gateway: Serves the API as JSON.
+        visitors: Which pages of others may use them; all unless given.
+        profiles: As for `Debug`.
+        more: Collect what else is among the metrics.
+        own: Pages of an application, by the first part of their path.
+        body_bytes_max: The longest body of a request for them.
+
+    Raises:
+        MemberError: One of them would take the place of a page of the member.
+    """
+    results = Results()
+    metrics = Metrics(member, counters, feature_gates, results, *more)
+    pages = [*probes(member, results), _Version(member), _MetricsPage(member, metrics)]
+    pages.append(Debug(member, clock, profiles))
+    visitors = visitors or OriginPolicy()
+    root = _Root(member, pages, visitors)
+    prefixes = [b"/" + name for name in own]
+    if gateway is not None:
+        gateway.visitors = visitors
+        for name in (b"v3", b"v3beta"):
+            root.putChild(name, gateway)
+    for name, page in own.items():
+        if name in root.children:
+            raise MemberError(f"the member has a page {name.decode()!r} itself")
+        root.putChild(name, page)
+    if gateway is None:
+        return BoundedSite(root, clock, Bodies(tuple(prefixes), body_bytes_max))
+    return BoundedSite(
+        root, clock, Bodies((_API, *prefixes), max(gateway.body_bytes_max, body_bytes_max), gateway.is_stream)
+    )
+
+
+def scraped_site(
+    member: EtcdServer,
+    clock: IReactorTime,
+    counters: CallCounters | None = None,
+    feature_gates: Sequence[str] = (),
+    more: Sequence[Collector] = (),
+) -> Site:
+    """Metrics and probes alone, for ``--listen-metrics-urls``; see `site`."""
+    results = Results()
+    pages = [
+        *probes(member, results),
+        _MetricsPage(member, Metrics(member, counters, feature_gates, results, *more)),
+    ]
+    return BoundedSite(_Root(member, pages, None), clock)
+
+
+def peer_site(member: EtcdServer, clock: IReactorTime) -> Site:
+    """The HTTP side of the peer port."""
+    pages = [_Members(member), _Version(member), _Downgrade(member)]
+    return BoundedSite(_Root(member, pages, None), clock)

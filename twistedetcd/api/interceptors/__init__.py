@@ -1,0 +1,1 @@
+"""Interceptors around each call: auditing, rate limiting and tracing."""

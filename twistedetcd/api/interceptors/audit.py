@@ -1,0 +1,154 @@
+"""
+Who asked for what, and what came of it: a line for each call, in a file of its own or in the member's log.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Any, Protocol
+
+from google.protobuf.message import DecodeError, Message
+from twisted.logger import Logger
+from zope.interface import implementer
+
+from twistedetcd.api.interceptors.completion import EndingCall, EndingReceiver, notify
+from twistedetcd.api.security.identity import Identity
+from twistedetcd.errors import Code, EtcdError
+from twistedetcd.interfaces import ICallLink
+from twistedetcd.pb.rpc_pb2 import RangeResponse
+from twistedetcd.pb.services import METHODS
+from twistedetcd.protocols.grpc import Call, Method, Receiver
+from twistedetcd.util.log_events import log_event
+from twistedetcd.util.request_summary import SUBJECTS_MAX, subjects
+
+_log = Logger()
+
+
+class Log(Protocol):
+    """Where the lines go."""
+
+    def write(self, line: str) -> object:
+        """Write one line."""
+
+
+class JSONLines:
+    """
+    Writes lines to a file.
+
+    Args:
+        log: The file; a line that it does not take is lost, and the first of a row of them is reported.
+    """
+
+    def __init__(self, log: Log) -> None:
+        self._lines = log
+        self._lost = False
+
+    def __call__(self, line: Mapping[str, Any]) -> None:
+        try:
+            self._lines.write(json.dumps(line, separators=(",", ":")) + "\n")
+            self._lost = False
+        except OSError as error:
+            if not self._lost:
+                _log.error("The audit log cannot be written, lines are lost: {error}", error=error)
+            self._lost = True
+
+
+def in_debug_log(line: Mapping[str, Any]) -> None:
+    """Write a line to the member's log, on the level debug."""
+    details = {name: value for name, value in line.items() if name != "time"}
+    log_event(_log.debug, "request stats", **details | {"request": json.dumps(line["request"])})
+
+
+@implementer(ICallLink)
+class Audit:
+    """
+    Writes a line for each call.
+
+    Args:
+        take: Takes the lines, as `JSONLines` and `in_debug_log` do.
+        identity: Tells who makes a call.
+        wall: The wall clock, in seconds of Unix time.
+        now: One for durations.
+    """
+
+    def __init__(
+        self,
+        take: Callable[[Mapping[str, Any]], None],
+        identity: Identity,
+        wall: Callable[[], float],
+        now: Callable[[], float],
+    ) -> None:
+        self._take = take
+        self._identity = identity
+        self._wall = wall
+        self.now = now
+
+    def around(self, path: str, served: Method) -> Method:
+        """See `ICallLink.around`."""
+        parse = METHODS[path].request.FromString
+
+        def audited(call: Call, about: list[Any]) -> Any:
+            user, began = self.user(call), self.now()
+
+            def ended(code: Code, answer: bytes) -> None:
+                result = "OK" if code is Code.OK else code.name
+                self.write(user, path, about, result, _revision(answer), self.now() - began)
+
+            return EndingCall(call, ended)
+
+        def unary(call: Call, raw: bytes) -> None:
+            about: list[Any] = []
+            notify(lambda: about.extend(_read(parse, raw)))
+            served.unary(audited(call, about), raw)  # type: ignore[misc]
+
+        def stream(call: Call) -> Receiver:
+            about: list[Any] = []
+            streaming = audited(call, about)
+
+            def heard(message: bytes) -> None:
+                if len(about) < SUBJECTS_MAX:
+                    about.extend(_read(parse, message))
+
+            return EndingReceiver(served.stream(streaming), streaming, heard)  # type: ignore[misc]
+
+        return Method(unary=unary) if served.unary is not None else Method(stream=stream)
+
+    def user(self, call: Any) -> str:
+        """Who makes a call; asked when it comes, since it may end its own token."""
+        try:
+            return self._identity.caller(call).name
+        except EtcdError:
+            return ""  # the result says that the token was nobody's
+
+    def write(
+        self, user: str, path: str, about: Sequence[Any], result: str, revision: int, seconds: float
+    ) -> None:
+        """Write a line."""
+        self._take(
+            {
+                "time": datetime.fromtimestamp(self._wall(), UTC).isoformat(timespec="milliseconds"),
+                "user": user,
+                "method": path,
+                "request": about,
+                "revision": revision,
+                "result": result,
+                "milliseconds": round(seconds * 1000, 3),
+            }
+        )
+
+
+def _read(parse: Callable[[bytes], Message], raw: bytes) -> list[Any]:
+    """What a request is about; nothing if it cannot be read."""
+    try:
+        return list(subjects([parse(raw)]))
+    except DecodeError:
+        return []
+
+
+def _revision(message: bytes) -> int:
+    """The revision in a response's header, which comes first and is short."""
+    if message[:1] != b"\x0a":
+        return 0
+    return RangeResponse.FromString(message[: 2 + message[1]]).header.revision

@@ -1,0 +1,70 @@
+"""How many requests each user may make."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from zope.interface import implementer
+
+from twistedetcd.api.calls import DEAF, refuse
+from twistedetcd.api.security.identity import Identity
+from twistedetcd.errors import EtcdError, TooManyOfUserError
+from twistedetcd.interfaces import ICallLink
+from twistedetcd.protocols.grpc import Call, Method, Receiver
+
+NEVER_LIMITED = ("/etcdserverpb.Lease/", "/etcdserverpb.KV/Compact", "/etcdserverpb.Maintenance/Alarm")
+"""What keeps keys alive, or makes room."""
+
+
+@implementer(ICallLink)
+class UserLimits:
+    """
+    Refuses requests of a user who makes too many; those without a user count as one.
+
+    A user may make as many at once as in a second.  A stream counts as one request when it is opened.
+
+    Args:
+        per_second: How many each may make.
+        identity: Tells who makes a call.
+        now: The clock.
+    """
+
+    def __init__(self, per_second: int, identity: Identity, now: Callable[[], float]) -> None:
+        self._per_second = per_second
+        self._identity = identity
+        self._now = now
+        self._spent: dict[str, tuple[float, float]] = {}
+        """By user: when, and how many requests too many for that time; forgotten when that is none."""
+
+    def around(self, path: str, served: Method) -> Method:
+        """See `ICallLink.around`."""
+        if path.startswith(NEVER_LIMITED):
+            return served
+
+        def unary(call: Call, raw: bytes) -> None:
+            if self._may(call):
+                served.unary(call, raw)  # type: ignore[misc]
+            else:
+                refuse(call, TooManyOfUserError())
+
+        def stream(call: Call) -> Receiver:
+            if self._may(call):
+                return served.stream(call)  # type: ignore[misc]
+            refuse(call, TooManyOfUserError())
+            return DEAF
+
+        return Method(unary=unary) if served.unary is not None else Method(stream=stream)
+
+    def _may(self, call: Call) -> bool:
+        try:
+            name = self._identity.caller(call).name
+        except EtcdError:
+            name = ""  # refused for that later
+        now = self._now()
+        since, spent = self._spent.get(name, (now, 0.0))
+        spent = max(0.0, spent - (now - since) * self._per_second)
+        allowed = spent + 1 <= self._per_second
+        self._spent[name] = (now, spent + allowed)
+        if len(self._spent) > 10_000:
+            self._spent = {user: one for user, one in self._spent.items() if now - one[0] < 1}
+        return allowed

@@ -1,0 +1,216 @@
+"""
+etcdserverpb.Auth: users, roles, and logging in.
+
+While there are no users, authentication is off.  Clients that were given a user name log in first; told that
+authentication is not enabled, they go on without a token.
+"""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from google.protobuf.message import Message
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from twistedetcd.api.calls import answer, method
+from twistedetcd.api.security.access import Access
+from twistedetcd.api.security.passwords import Passwords, check_length
+from twistedetcd.apply import request as kinds
+from twistedetcd.auth.store import ROOT, Caller
+from twistedetcd.errors import (
+    AuthFailedError,
+    AuthNotEnabledError,
+    NoPasswordUserError,
+    UserNotFoundError,
+)
+from twistedetcd.pb import rpc_pb2
+from twistedetcd.pb.auth_pb2 import Permission
+from twistedetcd.protocols.grpc import Call, Method
+from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.wait import Reply
+
+_ALL_KEYS = Permission(permType=Permission.READWRITE, range_end=b"\0")
+"""What the role root may do, as etcd shows it."""
+
+
+class AuthAPI:
+    """
+    The authentication calls of one member.
+
+    Args:
+        member: The member.
+        access: Lets callers through.
+        passwords: Hashes passwords.
+    """
+
+    _log = Logger()
+
+    def __init__(self, member: EtcdServer, access: Access, passwords: Passwords) -> None:
+        self._member = member
+        self._access = access
+        self._auth = member.auth
+        self._passwords = passwords
+
+    def methods(self) -> dict[str, Method]:
+        """By name."""
+        pb = rpc_pb2
+        return {
+            "Authenticate": method(self._member, pb.AuthenticateRequest, self.authenticate),
+            "AuthStatus": self._reading(pb.AuthStatusRequest, self._is_root, self._status),
+            "AuthEnable": self._changing(pb.AuthEnableRequest, kinds.AUTH_ENABLE),
+            "AuthDisable": self._changing(pb.AuthDisableRequest, kinds.AUTH_DISABLE),
+            "UserAdd": method(self._member, pb.AuthUserAddRequest, self.user_add),
+            "UserGet": self._reading(pb.AuthUserGetRequest, self._is_user, self._user_get),
+            "UserList": self._reading(pb.AuthUserListRequest, self._is_root, self._user_list),
+            "UserDelete": self._changing(pb.AuthUserDeleteRequest, kinds.AUTH_USER_DELETE),
+            "UserChangePassword": method(
+                self._member, pb.AuthUserChangePasswordRequest, self.user_change_password
+            ),
+            "UserGrantRole": self._changing(pb.AuthUserGrantRoleRequest, kinds.AUTH_USER_GRANT_ROLE),
+            "UserRevokeRole": self._changing(pb.AuthUserRevokeRoleRequest, kinds.AUTH_USER_REVOKE_ROLE),
+            "RoleAdd": self._changing(pb.AuthRoleAddRequest, kinds.AUTH_ROLE_ADD),
+            "RoleGet": self._reading(pb.AuthRoleGetRequest, self._is_holder, self._role_get),
+            "RoleList": self._reading(pb.AuthRoleListRequest, self._is_root, self._role_list),
+            "RoleDelete": self._changing(pb.AuthRoleDeleteRequest, kinds.AUTH_ROLE_DELETE),
+            "RoleGrantPermission": self._changing(
+                pb.AuthRoleGrantPermissionRequest, kinds.AUTH_ROLE_GRANT_PERMISSION
+            ),
+            "RoleRevokePermission": self._changing(
+                pb.AuthRoleRevokePermissionRequest, kinds.AUTH_ROLE_REVOKE_PERMISSION
+            ),
+        }
+
+    # Logging in.
+
+    def authenticate(self, call: Call, raw: bytes, request: Any) -> None:
+        """Authenticate."""
+        answer(call, Deferred.fromCoroutine(self._authenticate(call, request.name, request.password)))
+
+    async def _authenticate(self, call: Call, name: str, password: str) -> bytes:
+        await self._member.caught_up()
+        while True:
+            if not self._auth.enabled:
+                raise AuthNotEnabledError
+            revision = self._auth.revision
+            await self._check_password(call, name, password)
+            response = await self._access.identity.tokens.log_in(name)
+            if revision == self._auth.revision:
+                return response
+            # The password may have been changed since it was checked.
+
+    async def _check_password(self, call: Call, name: str, password: str) -> None:
+        try:
+            user = self._auth.user(name)
+        except UserNotFoundError:
+            user = None
+        matches = await self._passwords.matches(password, b"" if user is None else user.password, call)
+        if user is not None and user.options.no_password:
+            raise NoPasswordUserError
+        if not matches:
+            self._log.warn("invalid authentication was requested by user {user}", user=name)
+            raise AuthFailedError
+
+    # Changes.
+
+    def _changing(self, request_class: Any, kind: str) -> Method:
+        """A method that makes a change as it was asked for."""
+        return method(self._member, request_class, partial(self._change, kind))
+
+    def _change(self, kind: str, call: Call, raw: bytes, request: Any) -> None:
+        """
+        Have a change made.
+
+        While authentication is off, there may be members that know nothing of users.
+        """
+        if self._auth.enabled:
+            self._access.propose(kind, raw, request, call)
+        else:
+            answer(call, Deferred.fromCoroutine(self._change_if_known(kind, call, raw, request)))
+
+    async def _change_if_known(self, kind: str, call: Call, raw: bytes, request: Any) -> bytes:
+        await self._member.clustering.capabilities.check(kind)
+        reply = Reply()
+        self._access.propose(kind, raw, request, call, reply)
+        return await reply.done
+
+    def user_add(self, call: Call, raw: bytes, request: Any) -> None:
+        """UserAdd; the password is hashed before the request is replicated, and does not go with it."""
+        if request.options.no_password:
+            request.password = request.hashedPassword = ""
+            self._change(kinds.AUTH_USER_ADD, call, request.SerializeToString(), request)
+        else:
+            self._hash_first(kinds.AUTH_USER_ADD, call, request)
+
+    def user_change_password(self, call: Call, raw: bytes, request: Any) -> None:
+        """UserChangePassword, likewise; an empty password is none."""
+        if request.password:
+            self._hash_first(kinds.AUTH_USER_CHANGE_PASSWORD, call, request)
+        else:
+            self._change(kinds.AUTH_USER_CHANGE_PASSWORD, call, raw, request)
+
+    def _hash_first(self, kind: str, call: Call, request: Any) -> None:
+        check_length(request.password)
+        self._access.for_root(call, lambda: self._hash(kind, call, request))
+
+    def _hash(self, kind: str, call: Call, request: Any) -> None:
+        def hashed(found: bytes) -> None:
+            request.password, request.hashedPassword = "", b64encode(found).decode()
+            self._change(kind, call, request.SerializeToString(), request)
+
+        answer(call, self._passwords.hash(request.password, call), hashed)
+
+    # Reads.
+
+    def _reading(
+        self,
+        request_class: Any,
+        check: Callable[[Caller, Any], None],
+        read: Callable[[Any], Message],
+    ) -> Method:
+        """A method that reads users or roles once the member has caught up."""
+
+        async def reading(call: Call, request: Any) -> bytes:
+            member = self._member
+            await member.caught_up()
+            if self._auth.enabled:
+                check(self._access.identity.caller(call), request)
+            header = member.header.field(member.store.revision, member.applied_term)
+            return header + read(request).SerializeToString()
+
+        def handle(call: Call, raw: bytes, request: Any) -> None:
+            answer(call, Deferred.fromCoroutine(reading(call, request)))
+
+        return method(self._member, request_class, handle)
+
+    def _is_root(self, caller: Caller, request: Any) -> None:
+        self._auth.check_root(caller)
+
+    def _is_user(self, caller: Caller, request: Any) -> None:
+        """Everybody may see what roles they have."""
+        if request.name != caller.name:
+            self._auth.check_root(caller)
+
+    def _is_holder(self, caller: Caller, request: Any) -> None:
+        """Everybody may see what their roles may do."""
+        if not self._auth.has_role(caller.name, request.role):
+            self._auth.check_root(caller)
+
+    def _status(self, request: Any) -> Message:
+        return rpc_pb2.AuthStatusResponse(enabled=self._auth.enabled, authRevision=self._auth.revision)
+
+    def _user_get(self, request: Any) -> Message:
+        return rpc_pb2.AuthUserGetResponse(roles=self._auth.user(request.name).roles)
+
+    def _user_list(self, request: Any) -> Message:
+        return rpc_pb2.AuthUserListResponse(users=self._auth.users())
+
+    def _role_get(self, request: Any) -> Message:
+        role = self._auth.role(request.role)
+        return rpc_pb2.AuthRoleGetResponse(perm=[_ALL_KEYS] if request.role == ROOT else role.keyPermission)
+
+    def _role_list(self, request: Any) -> Message:
+        return rpc_pb2.AuthRoleListResponse(roles=self._auth.roles())

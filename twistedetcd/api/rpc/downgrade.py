@@ -1,0 +1,68 @@
+"""Maintenance's Downgrade: has a cluster act as the version before, so that members of that can join in."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.defer import Deferred
+
+from twistedetcd.api.calls import answer, method
+from twistedetcd.api.security.access import Access
+from twistedetcd.apply import request as kinds
+from twistedetcd.cluster.version import check_downgrade, parse_target
+from twistedetcd.errors import UnknownMethodError
+from twistedetcd.pb.membership_pb2 import DowngradeInfoSetRequest
+from twistedetcd.pb.rpc_pb2 import DowngradeRequest, DowngradeResponse
+from twistedetcd.protocols.grpc import Call, Method
+from twistedetcd.server.member import EtcdServer
+
+
+class DowngradeAPI:
+    """
+    The call on one member.
+
+    Args:
+        member: The member.
+        access: Lets callers through.
+    """
+
+    def __init__(self, member: EtcdServer, access: Access) -> None:
+        self._member = member
+        self._access = access
+
+    def method(self) -> Method:
+        """The gRPC method."""
+        return method(self._member, DowngradeRequest, self.downgrade)
+
+    def downgrade(self, call: Call, raw: bytes, request: Any) -> None:
+        """Downgrade: the leader lowers or raises the cluster version later; see `server.versions`."""
+        if request.action not in DowngradeRequest.DowngradeAction.values():
+            raise UnknownMethodError
+        if request.action != DowngradeRequest.CANCEL:
+            parse_target(request.version)
+        admitted = self._access.linearized(call, self._access.auth.check_root)
+        change = admitted.addCallback(lambda _: Deferred.fromCoroutine(self._change(request)))
+        answer(call, change, lambda wanted: self._process(call, wanted))
+
+    async def _change(self, request: Any) -> DowngradeInfoSetRequest | None:
+        """The entry that a request needs, if any; raises `EtcdError` if it cannot be."""
+        cluster, capabilities = self._member.cluster, self._member.clustering.capabilities
+        if request.action == DowngradeRequest.CANCEL:
+            if not cluster.downgrade:
+                return None  # as with etcd, to cancel nothing is no error
+            await capabilities.check(kinds.DOWNGRADE_INFO_SET)
+            return DowngradeInfoSetRequest(enabled=False)
+        target = parse_target(request.version)
+        check_downgrade(target, cluster.version, bool(cluster.downgrade))
+        await capabilities.check(kinds.DOWNGRADE_INFO_SET)
+        if request.action == DowngradeRequest.VALIDATE:
+            return None
+        return DowngradeInfoSetRequest(enabled=True, ver=str(target))
+
+    def _process(self, call: Call, wanted: DowngradeInfoSetRequest | None) -> None:
+        member = self._member
+        if wanted is not None:
+            member.propose(kinds.DOWNGRADE_INFO_SET, wanted.SerializeToString(), wanted, call)
+            return
+        header = member.header.field(member.store.revision, member.applied_term)
+        call.reply(header + DowngradeResponse(version=member.cluster.series).SerializeToString())

@@ -1,0 +1,109 @@
+"""v3electionpb.Election: the first candidate in a queue leads, and proclaims the value of its key."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.defer import CancelledError
+
+from twistedetcd.api.inprocess import LocalCalls
+from twistedetcd.api.long_running import LongRunningCall, lasting
+from twistedetcd.api.rpc.observe import Observer
+from twistedetcd.api.rpc.queue import TTL_SECONDS, Candidate, created_at, delete_candidate, first_in
+from twistedetcd.errors import (
+    ElectionNoLeaderError,
+    ElectionNotLeaderError,
+    EtcdError,
+    MissingLeaderKeyError,
+)
+from twistedetcd.pb.rpc_pb2 import PutRequest, RequestOp, TxnRequest, TxnResponse
+from twistedetcd.pb.v3election_pb2 import (
+    CampaignRequest,
+    CampaignResponse,
+    LeaderKey,
+    LeaderRequest,
+    LeaderResponse,
+    ProclaimRequest,
+    ProclaimResponse,
+    ResignRequest,
+    ResignResponse,
+)
+from twistedetcd.protocols.grpc import Method
+
+
+class ElectionAPI:
+    """
+    The election calls of one member.
+
+    Args:
+        within: Makes the KV and lease calls that they consist of.
+    """
+
+    def __init__(self, within: LocalCalls) -> None:
+        self._within = within
+
+    def methods(self) -> dict[str, Method]:
+        """By name."""
+        member = self._within.member
+        return {
+            "Campaign": lasting(member, CampaignRequest, self.campaign),
+            "Proclaim": lasting(member, ProclaimRequest, self.proclaim),
+            "Leader": lasting(member, LeaderRequest, self.leader),
+            "Observe": lasting(member, LeaderRequest, self.observe),
+            "Resign": lasting(member, ResignRequest, self.resign),
+        }
+
+    async def campaign(self, call: LongRunningCall, request: Any) -> bytes:
+        """Campaign: answered when the caller leads."""
+        within = self._within.of(call.call)
+        lease = request.lease or await within.grant(TTL_SECONDS)
+        candidate = Candidate(within, request.name, lease)
+        call.on_gone = candidate.cancel
+        before = await candidate.enter(request.value)
+        leader = LeaderKey(name=request.name, key=candidate.key, rev=candidate.revision, lease=lease)
+        try:
+            if before is not None and before.value != request.value:
+                await self._proclaim(within, leader, request.value)
+            await candidate.turn()
+        except (CancelledError, EtcdError):
+            await candidate.leave()
+            raise
+        if await candidate.still_there() is None:
+            raise ElectionNotLeaderError
+        if call.call.done and before is None:
+            await candidate.leave()  # the client has gone
+        return CampaignResponse(header=candidate.entered.header, leader=leader).SerializeToString()
+
+    async def proclaim(self, call: LongRunningCall, request: Any) -> bytes:
+        """Proclaim: set the leader's value."""
+        if not request.HasField("leader"):
+            raise MissingLeaderKeyError
+        done = await self._proclaim(self._within.of(call.call), request.leader, request.value)
+        return ProclaimResponse(header=done.header).SerializeToString()
+
+    async def _proclaim(self, within: LocalCalls, leader: LeaderKey, value: bytes) -> TxnResponse:
+        lease = leader.lease or await within.grant(TTL_SECONDS)
+        put = RequestOp(request_put=PutRequest(key=leader.key, value=value, lease=lease))
+        done = await within.txn(TxnRequest(compare=[created_at(leader.key, leader.rev)], success=[put]))
+        if not done.succeeded:
+            raise ElectionNotLeaderError
+        return done
+
+    async def leader(self, call: LongRunningCall, request: Any) -> bytes:
+        """Leader: return the current leader."""
+        found = await self._within.of(call.call).get(first_in(request.name))
+        kvs = found.responses[0].response_range.kvs
+        if not kvs:
+            raise ElectionNoLeaderError
+        return LeaderResponse(header=found.header, kv=kvs[0]).SerializeToString()
+
+    async def observe(self, call: LongRunningCall, request: Any) -> None:
+        """Observe: send the current leader, each value that it proclaims, and each next leader."""
+        await Observer(self._within.of(call.call), call, request.name).find()
+
+    async def resign(self, call: LongRunningCall, request: Any) -> bytes:
+        """Resign: delete the leader or candidate; no error if it is gone already."""
+        if not request.HasField("leader"):
+            raise MissingLeaderKeyError
+        done = await self._within.of(call.call).txn(delete_candidate(request.leader.key, request.leader.rev))
+        return ResignResponse(header=done.header).SerializeToString()

@@ -1,0 +1,68 @@
+"""gRPC's own health service, grpc.health.v1.Health."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twistedetcd.api.calls import method
+from twistedetcd.api.long_running import LongRunningCall, lasting
+from twistedetcd.errors import EtcdError, UnknownServiceNameError
+from twistedetcd.pb.health_pb2 import (
+    HealthCheckRequest,
+    HealthCheckResponse,
+    HealthListRequest,
+    HealthListResponse,
+)
+from twistedetcd.protocols.grpc import Call, Method
+from twistedetcd.server.member import EtcdServer
+
+
+class Health:
+    """
+    The health of the one service that has a name here, the empty one.
+
+    It always serves, since a member listens only while it does.
+    """
+
+    def __init__(self, member: EtcdServer) -> None:
+        self._member = member
+
+    def methods(self) -> dict[str, Method]:
+        """By name."""
+        return {
+            "Check": method(self._member, HealthCheckRequest, self.check),
+            "List": method(self._member, HealthListRequest, self.list),
+            "Watch": lasting(self._member, HealthCheckRequest, self.watch, keep_code=True),
+        }
+
+    def check(self, call: Call, raw: bytes, request: Any) -> None:
+        """Check."""
+        if request.service:
+            raise UnknownServiceNameError
+        call.reply(_status(HealthCheckResponse.SERVING))
+
+    def list(self, call: Call, raw: bytes, request: Any) -> None:
+        """List."""
+        response = HealthListResponse()
+        response.statuses[""].status = HealthCheckResponse.SERVING
+        call.reply(response.SerializeToString())
+
+    async def watch(self, call: LongRunningCall, request: Any) -> None:
+        """Watch: the status now, and when the member stops; of any other service, that it is unknown."""
+        if request.service:
+            call.call.send(_status(HealthCheckResponse.SERVICE_UNKNOWN))
+            return
+        call.call.send(_status(HealthCheckResponse.SERVING))
+
+        def end(error: EtcdError) -> None:
+            call.call.send(_status(HealthCheckResponse.NOT_SERVING))
+            call.end(error)
+
+        streams, terms = self._member.streams, call.call.request.terms
+        streams.remove(call.end)  # which says nothing before
+        streams.add(end, "lasting", terms is not None and terms.require_leader)
+        call.on_gone = lambda: streams.remove(end)
+
+
+def _status(status: HealthCheckResponse.ServingStatus) -> bytes:
+    return HealthCheckResponse(status=status).SerializeToString()

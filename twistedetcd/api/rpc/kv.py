@@ -1,0 +1,229 @@
+"""etcdserverpb.KV."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any
+
+from google.protobuf.message import DecodeError, Message
+
+from twistedetcd.api.calls import answer, check_metadata, method, refuse, serve
+from twistedetcd.api.rpc.checks import check_delete_range, check_put, check_range, check_txn
+from twistedetcd.api.security.access import Access, Check
+from twistedetcd.apply import request as kinds
+from twistedetcd.apply import responses, txn
+from twistedetcd.apply.permissions import READ
+from twistedetcd.apply.ranges import find
+from twistedetcd.apply.request import PlainPut, canonical, read_put
+from twistedetcd.apply.txn import Transaction
+from twistedetcd.auth.store import Caller
+from twistedetcd.errors import Code, EtcdError
+from twistedetcd.interfaces import ITransaction, Work
+from twistedetcd.pb.rpc_pb2 import CompactionRequest, DeleteRangeRequest, RangeRequest, TxnRequest
+from twistedetcd.protocols.grpc import Call, Method
+from twistedetcd.protocols.grpc.calls import SMALL_MESSAGE_BYTES
+from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.wait import Callback
+from twistedetcd.util.work import Pace
+
+_parse_range = RangeRequest.FromString
+_KEY_TAG = 0x0A
+_SERIALIZABLE = b"\x38\x01"  # field 7 of a RangeRequest; those that clients use together end with it
+
+
+class KV:
+    """
+    The key-value calls of one member.
+
+    Args:
+        member: The member.
+        access: Lets callers through.
+        txn_operations_max: ``--max-txn-ops``.
+    """
+
+    def __init__(self, member: EtcdServer, access: Access, txn_operations_max: int) -> None:
+        self._member = member
+        self._access = access
+        self._auth = access.auth
+        self._propose = member.propose
+        self._store = member.store
+        self._header = member.header
+        self._apply_loop = member.apply_loop
+        self._txn_operations_max = txn_operations_max
+
+    def methods(self) -> dict[str, Method]:
+        """By name."""
+        member = self._member
+        return {
+            "Range": Method(unary=self.range),
+            "Put": Method(unary=self.put),
+            "DeleteRange": method(member, DeleteRangeRequest, self.delete_range),
+            "Txn": method(member, TxnRequest, self.txn),
+            "Compact": method(member, CompactionRequest, self.compact),
+        }
+
+    # These repeat the code of `method` to save its cost, which every request would pay.
+
+    def put(self, call: Call, raw: bytes) -> None:
+        """Put."""
+        try:
+            request = read_put(raw)
+            if call.request.terms is not None:
+                check_metadata(self._member, call.request.terms)
+            if not isinstance(request, PlainPut):
+                check_put(request)
+                raw = canonical(request)
+            if self._auth.enabled:
+                self._access.propose(kinds.PUT, raw, request, call)
+            else:
+                self._propose(kinds.PUT, raw, request, call)
+        except EtcdError as error:
+            refuse(call, error)
+        except DecodeError as error:
+            call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
+
+    def range(self, call: Call, raw: bytes) -> None:
+        """Range."""
+        try:
+            if call.request.terms is not None:
+                check_metadata(self._member, call.request.terms)
+            # Most ranges are a linearizable get of one key: nothing but field 1, up to 127 bytes long.
+            if len(raw) > 2 and raw[0] == _KEY_TAG and raw[1] == len(raw) - 2 < 0x80:
+                self._member.read(self._get, call, raw[2:])
+                return
+            if (
+                len(raw) > 4
+                and raw[-2:] == _SERIALIZABLE
+                and raw[0] == _KEY_TAG
+                and raw[1] == len(raw) - 4 < 0x80
+                and not self._auth.enabled
+            ):
+                self._get(call, raw[2:-2])
+                return
+            request = _parse_range(raw)
+            check_range(request)
+            if not request.serializable:
+                self._member.read(self._range, call, request)
+            elif self._auth.enabled:
+                self._access.admit(
+                    call,
+                    lambda caller: self._access.may.range(caller, request),
+                    lambda caller: self._serve(call, partial(self._ranging, request), [request], caller),
+                    partial(refuse, call),
+                )
+            else:
+                serve(self._member, call, partial(self._ranging, request), [request])
+        except EtcdError as error:
+            refuse(call, error)
+        except DecodeError as error:
+            call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
+
+    def _get(self, call: Call, key: bytes) -> None:
+        if (
+            self._auth.enabled
+            and self._caller(call, lambda caller: self._auth.check(caller, READ, key)) is None
+        ):
+            return
+        store = self._store
+        record = store.get(key)
+        header = self._header.of_read(store.revision, self._apply_loop.term)
+        response = responses.get_response(header, record)
+        if len(response) >= SMALL_MESSAGE_BYTES:
+            call.again = partial(self._get, call, key)
+        call.reply(response)
+
+    def _caller(self, call: Call, check: Check) -> Caller | None:
+        """Who may read, by what this member knows, which has caught up; ``None`` if the call was refused."""
+        try:
+            return self._access.check(call, check)
+        except EtcdError as error:
+            refuse(call, error)
+            return None
+
+    def _serve(
+        self,
+        call: Call,
+        read: Callable[[], Work[list[bytes]]],
+        requests: Iterable[Message],
+        caller: Caller | None,
+    ) -> None:
+        if caller is None:
+            serve(self._member, call, read, requests)
+        else:
+            unless_changed, revision = self._access.unless_changed, caller.revision
+            serve(self._member, call, lambda: unless_changed(read(), revision), requests)
+
+    def _range(self, call: Call, request: RangeRequest) -> None:
+        caller = None
+        if self._auth.enabled:
+            caller = self._caller(call, lambda caller: self._access.may.range(caller, request))
+            if caller is None:
+                return
+        self._serve(call, partial(self._ranging, request), [request], caller)
+
+    def _ranging(self, request: RangeRequest) -> Work[list[bytes]]:
+        view = self._store.read()
+        try:
+            found = yield from find(view, request, Pace())
+        finally:
+            view.end()
+        return responses.range_parts(self._header_of(view), *found)
+
+    def _header_of(self, view: ITransaction) -> bytes:
+        return self._header.field(view.revision, self._member.applied_term)
+
+    def delete_range(self, call: Call, raw: bytes, request: DeleteRangeRequest) -> None:
+        """DeleteRange."""
+        check_delete_range(request)
+        self._access.propose(kinds.DELETE_RANGE, raw, request, call)
+
+    def txn(self, call: Call, raw: bytes, request: TxnRequest) -> None:
+        """Txn."""
+        transaction = txn.take_apart(request, self._txn_operations_max)
+        check_txn(transaction, self._txn_operations_max)
+        if txn.is_read_only(transaction):
+            self._begin_to_read_txn(call, transaction)
+        else:
+            self._access.propose(kinds.TXN, raw, transaction, call)
+
+    def _begin_to_read_txn(self, call: Call, transaction: Transaction) -> None:
+        if txn.is_serializable(transaction):
+            self._access.admit(
+                call,
+                lambda caller: self._access.may.txn(caller, transaction),
+                lambda caller: self._serve(
+                    call, partial(self._reading_txn, transaction), txn.requests(transaction), caller
+                ),
+                partial(refuse, call),
+            )
+        else:
+            self._member.read(self._read_txn, call, transaction)
+
+    def _read_txn(self, call: Call, transaction: Transaction) -> None:
+        caller = None
+        if self._auth.enabled:
+            caller = self._caller(call, lambda caller: self._access.may.txn(caller, transaction))
+            if caller is None:
+                return
+        self._serve(call, partial(self._reading_txn, transaction), txn.requests(transaction), caller)
+
+    def _reading_txn(self, transaction: Transaction) -> Work[list[bytes]]:
+        view = self._store.read()
+        try:
+            succeeded, results = yield from txn.read(view, transaction)
+        finally:
+            view.end()
+        return responses.txn_parts(self._header_of(view), succeeded, results)
+
+    def compact(self, call: Call, raw: bytes, request: CompactionRequest) -> None:
+        """Compact; a physical one is answered once the records are gone from the disk."""
+        waiter: Any = call
+        if request.physical:
+            waiter = Callback(call, lambda response: self._when_gone(call, response))
+        self._access.propose(kinds.COMPACTION, raw, request, call, waiter)
+
+    def _when_gone(self, call: Call, response: bytes) -> None:
+        gone = self._member.compactions.idle()
+        gone.addCallback(lambda _: self._member.committed_to_disk())
+        answer(call, gone.addCallback(lambda _: response))

@@ -1,0 +1,322 @@
+"""etcdserverpb.Lease."""
+
+from __future__ import annotations
+
+from collections import deque
+from functools import partial
+from typing import Any
+
+from google.protobuf.message import DecodeError
+from twisted.internet.defer import Deferred
+
+from twistedetcd.api.calls import DEAF, answer, check_metadata, method, refuse, serve
+from twistedetcd.api.security.access import Access, check_user
+from twistedetcd.apply import request as kinds
+from twistedetcd.apply.permissions import READ, WRITE
+from twistedetcd.apply.responses import delimited, lease_response
+from twistedetcd.auth.store import Caller
+from twistedetcd.errors import BadAnswerError, Code, EtcdError, TooManyRequestsError, UnreadResponsesError
+from twistedetcd.interfaces import Work
+from twistedetcd.pb.rpc_pb2 import (
+    LeaseGrantRequest,
+    LeaseKeepAliveRequest,
+    LeaseLeasesRequest,
+    LeaseLeasesResponse,
+    LeaseRevokeRequest,
+    LeaseStatus,
+    LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse,
+)
+from twistedetcd.protocols.grpc import Call, Method, Receiver
+from twistedetcd.server.member import EtcdServer
+from twistedetcd.util.work import SLICE_KEYS
+
+RENEWALS_BEGUN_MAX = 100  # of one stream at a time
+RENEWALS_WAITING_MAX = 1000  # behind them
+UNREAD_BYTES_MAX = 1024 * 1024  # answers that wait on a stream for its client; above it the stream is ended
+TIME_TO_LIVE = "lease-ttl"
+"""Asks the leader a LeaseTimeToLiveRequest; answered with the response, without a header."""
+STREAMS = "lease-keepalive"
+"""The kind under which `Streams` counts streams of renewals."""
+
+_KEYS = b"\x2a"  # LeaseTimeToLiveResponse 5
+_parse_keep_alive = LeaseKeepAliveRequest.FromString
+
+
+class LeaseAPI:
+    """The lease calls of one member."""
+
+    def __init__(self, member: EtcdServer, access: Access) -> None:
+        self._member = member
+        self._access = access
+        self._leases = member.leases
+        member.clustering.peers.answers[TIME_TO_LIVE] = self._answer_time_to_live
+
+    def methods(self) -> dict[str, Method]:
+        """By name."""
+        member = self._member
+        return {
+            "LeaseGrant": method(member, LeaseGrantRequest, self.grant),
+            "LeaseRevoke": method(member, LeaseRevokeRequest, self.revoke),
+            "LeaseKeepAlive": Method(stream=self.keep_alive),
+            "LeaseTimeToLive": method(member, LeaseTimeToLiveRequest, self.time_to_live),
+            "LeaseLeases": method(member, LeaseLeasesRequest, self.leases),
+        }
+
+    def grant(self, call: Call, raw: bytes, request: Any) -> None:
+        """LeaseGrant; if the client gives no id, one is chosen before the request is replicated."""
+        if not request.ID:
+            request.ID = self._member.new_id()
+            raw = request.SerializeToString()
+        self._access.propose(kinds.LEASE_GRANT, raw, request, call)
+
+    def revoke(self, call: Call, raw: bytes, request: Any) -> None:
+        """LeaseRevoke."""
+        self._access.propose(kinds.LEASE_REVOKE, raw, request, call)
+
+    def keep_alive(self, call: Call) -> Receiver:
+        """LeaseKeepAlive."""
+        asked = call.request.terms
+        try:
+            if asked is not None:
+                check_metadata(self._member, asked)
+        except EtcdError as error:
+            refuse(call, error)
+            return DEAF
+        return _KeepAlive(call, self._member, self._access, asked is not None and asked.require_leader)
+
+    def time_to_live(self, call: Call, raw: bytes, request: Any) -> None:
+        """LeaseTimeToLive: asks the leader; -1 for a lease that does not exist."""
+        if self._leases.here:
+            self._leases.when_applied(
+                lambda: self._time_to_live(call, request), lambda error: refuse(call, error)
+            )
+        else:
+            answer(call, Deferred.fromCoroutine(self._told_by_leader(call, raw)))
+
+    async def _told_by_leader(self, call: Call, raw: bytes) -> bytes:
+        response = await self._member.ask_leader(TIME_TO_LIVE, raw)
+        try:
+            found = LeaseTimeToLiveResponse.FromString(response)
+        except DecodeError as error:
+            raise BadAnswerError from error
+        if self._access.auth.enabled and found.keys:
+            await self._member.caught_up()
+            self._access.check(call, lambda caller: self._access.may.keys(caller, found.keys, READ))
+        return self._header() + response
+
+    def _time_to_live(self, call: Call, request: Any) -> None:
+        try:
+            if self._access.auth.enabled and request.keys:
+                self._access.check(call, lambda caller: self._access.may.lease(caller, request.ID, READ))
+        except EtcdError as error:
+            refuse(call, error)
+        else:
+            serve(self._member, call, lambda: self._described(self._header(), request))
+
+    def _answer_time_to_live(self, body: bytes) -> Deferred[bytes]:
+        """Answer another member, whose client asks."""
+        done: Deferred[bytes] = Deferred()
+        try:
+            request = LeaseTimeToLiveRequest.FromString(body)
+        except DecodeError as error:
+            raise BadAnswerError from error
+
+        def go_on() -> None:
+            try:
+                work = self._described(b"", request)
+            except EtcdError:
+                done.errback()
+            else:
+                self._member.read_slowly(work).addCallback(b"".join).chainDeferred(done)
+
+        self._leases.when_applied(go_on, done.errback)
+        return done
+
+    def _described(self, header: bytes, request: Any) -> Work[list[bytes]]:
+        """A response about a lease, in parts; raises `EtcdError` if this member does not lead any more."""
+        found = self._leases.time_to_live(request.ID)
+        if found is None:
+            response = LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
+        else:
+            response = LeaseTimeToLiveResponse(ID=request.ID, TTL=found[0], grantedTTL=found[1])
+        parts = [header, response.SerializeToString()]
+        return self._with_keys(parts, request.ID, found is not None and request.keys)
+
+    def _with_keys(self, parts: list[bytes], lease_id: int, are_wanted: bool) -> Work[list[bytes]]:
+        """Add the keys of a lease, if they are wanted; raises `EtcdError` if it ends meanwhile."""
+        lessor = self._leases.lessor
+        keys = lessor.keys(lease_id, SLICE_KEYS) if are_wanted else []
+        while keys:
+            parts += [delimited(_KEYS, key) for key in keys]
+            if len(keys) < SLICE_KEYS:
+                break
+            yield
+            keys = lessor.keys(lease_id, SLICE_KEYS, keys[-1])
+        return parts
+
+    def leases(self, call: Call, raw: bytes, request: Any) -> None:
+        """LeaseLeases: lists this member's own leases, without asking the leader."""
+        if not self._access.auth.enabled:
+            serve(self._member, call, partial(self._listing, None))
+            return
+        self._access.admit(call, check_user, partial(self._list, call), partial(refuse, call))
+
+    def _list(self, call: Call, caller: Caller | None) -> None:
+        unless_changed, revision = self._access.unless_changed, self._access.auth.revision
+        serve(self._member, call, lambda: unless_changed(self._listing(caller), revision))
+
+    def _listing(self, caller: Caller | None) -> Work[list[bytes]]:
+        """The ids; a caller must be allowed to read all keys that have a lease."""
+        ids = yield from self._leases.lessor.by_expiry()
+        if caller is not None and not self._access.auth.is_root(caller):
+            for count, lease_id in enumerate(ids, 1):
+                self._access.may.lease(caller, lease_id, READ)
+                if count % SLICE_KEYS == 0:
+                    yield
+        parts = [self._header()]
+        for start in range(0, len(ids), SLICE_KEYS):
+            if start:
+                yield
+            some = ids[start : start + SLICE_KEYS]
+            parts.append(
+                LeaseLeasesResponse(leases=[LeaseStatus(ID=each) for each in some]).SerializeToString()
+            )
+        return parts
+
+    def _header(self) -> bytes:
+        return self._member.header.field(self._member.store.revision, self._member.applied_term)
+
+
+class _KeepAlive:
+    """
+    One stream of renewals, which are answered in order.
+
+    Clients send the renewals of all their leases at once, and each may have to wait for the leader or for a
+    quorum.  So many are under way at a time.  An answer's header has the revision at which its renewal was
+    begun.
+    """
+
+    def __init__(self, call: Call, member: EtcdServer, access: Access, needs_leader: bool) -> None:
+        self._call = call
+        self._member = member
+        self._access = access
+        self._renew = member.leases.renew
+        self._renew_at_once = member.leases.renew_at_once
+        self._store = member.store
+        self._field = member.header.field
+        self._begun: deque[_Renewal] = deque()
+        self._waiting: deque[int] = deque()
+        self._answering = False
+        self._half_closed = False
+        member.streams.add(self.end, STREAMS, needs_leader)
+
+    def message_received(self, message: bytes) -> None:
+        """Take a renewal."""
+        try:
+            lease_id = _parse_keep_alive(message).ID
+        except DecodeError as error:
+            self.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
+            return
+        if not self._begun and not self._access.auth.enabled:
+            ttl = self._renew_at_once(lease_id)
+            if ttl is not None:
+                header = self._field(self._store.revision, self._member.applied_term)
+                self._send(lease_response(header, lease_id, ttl))
+                return
+        if len(self._begun) < RENEWALS_BEGUN_MAX:
+            self._begin(lease_id)
+        elif len(self._waiting) < RENEWALS_WAITING_MAX:
+            self._waiting.append(lease_id)
+        else:
+            self.end(TooManyRequestsError())
+
+    def _begin(self, lease_id: int) -> None:
+        header = self._field(self._store.revision, self._member.applied_term)
+        renewal = _Renewal(self, lease_id, header)
+        self._begun.append(renewal)
+        if self._access.auth.enabled:
+            self._access.admit(
+                self._call,
+                lambda caller: self._check(caller, lease_id),
+                lambda caller: self._renew(lease_id, renewal),
+                self.end,
+            )
+            return
+        try:
+            self._renew(lease_id, renewal)
+        except EtcdError as error:
+            self.end(error)
+
+    def _check(self, caller: Caller, lease_id: int) -> None:
+        """Whoever renews a lease keeps its keys alive, and so must be allowed to write them all."""
+        check_user(caller)
+        self._access.may.lease(caller, lease_id, WRITE)
+
+    def answered(self) -> None:
+        """Send the answers that are there, as far as none is missing before them."""
+        if self._answering:
+            return  # a renewal that the loop below has begun is answered at once
+        self._answering = True
+        begun = self._begun
+        while begun and begun[0].answer:
+            self._send(begun.popleft().answer)
+            if self._waiting:
+                self._begin(self._waiting.popleft())
+        self._answering = False
+        if self._half_closed and not begun:
+            self._finish()
+
+    def _send(self, answer: bytes) -> None:
+        if self._call.send(answer) > UNREAD_BYTES_MAX:
+            self.end(UnreadResponsesError())
+
+    def fail(self, code: Code, message: str) -> None:
+        """End the stream, as a renewal was refused."""
+        self._call.fail(code, message)
+        self._forget()
+
+    def end(self, error: EtcdError) -> None:
+        """End the stream with an error."""
+        self.fail(error.code, error.message)
+
+    def _finish(self) -> None:
+        self._call.finish()
+        self._forget()
+
+    def _forget(self) -> None:
+        self._member.streams.remove(self.end)
+        self._waiting.clear()
+        self._begun.clear()
+
+    def half_closed(self) -> None:
+        """The client will send no more renewals."""
+        self._half_closed = True
+        if not self._begun:
+            self._finish()
+
+    def cancelled(self) -> None:
+        """The client has gone; a renewal under way does no harm."""
+        self._forget()
+
+    def writable(self) -> None:
+        """Nothing waits for this: each request has just one answer."""
+
+
+class _Renewal:
+    """See `twistedetcd.server.leases.Renewal`."""
+
+    __slots__ = ("_header", "_lease_id", "_stream", "answer")
+
+    def __init__(self, stream: _KeepAlive, lease_id: int, header: bytes) -> None:
+        self._stream = stream
+        self._lease_id = lease_id
+        self._header = header
+        self.answer = b""
+
+    def renewed(self, ttl_seconds: int) -> None:
+        self.answer = lease_response(self._header, self._lease_id, ttl_seconds)
+        self._stream.answered()
+
+    def fail(self, code: Code, message: str) -> None:
+        self._stream.fail(code, message)

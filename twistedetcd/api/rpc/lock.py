@@ -1,0 +1,69 @@
+"""v3lockpb.Lock: the first candidate in a queue has the lock."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.defer import CancelledError
+
+from twistedetcd.api.inprocess import LocalCalls
+from twistedetcd.api.long_running import LongRunningCall, lasting
+from twistedetcd.api.rpc.queue import TTL_SECONDS, Candidate
+from twistedetcd.errors import EtcdError, SessionExpiredError
+from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, RequestOp, TxnRequest
+from twistedetcd.pb.v3lock_pb2 import LockRequest, LockResponse, UnlockRequest, UnlockResponse
+from twistedetcd.protocols.grpc import Method
+
+
+class LockAPI:
+    """
+    The lock calls of one member.
+
+    Args:
+        within: Makes the KV and lease calls that they consist of.
+    """
+
+    def __init__(self, within: LocalCalls) -> None:
+        self._within = within
+
+    def methods(self) -> dict[str, Method]:
+        """By name."""
+        member = self._within.member
+        return {
+            "Lock": lasting(member, LockRequest, self.lock),
+            "Unlock": lasting(member, UnlockRequest, self.unlock),
+        }
+
+    async def lock(self, call: LongRunningCall, request: Any) -> bytes:
+        """Lock: answered when the caller has it."""
+        within = self._within.of(call.call)
+        lease = request.lease or await within.grant(TTL_SECONDS)
+        candidate = Candidate(within, request.name, lease)
+        call.on_gone = candidate.cancel
+        before = await candidate.enter(b"")
+        found = candidate.entered
+        if not candidate.is_first:
+            try:
+                await candidate.turn()
+            except (CancelledError, EtcdError):
+                await candidate.leave()
+                raise
+            there = await candidate.still_there()
+            if there is None:
+                raise SessionExpiredError
+            found = there
+        elif before is not None:
+            return self._locked(candidate, found)  # the lease had the lock already
+        if call.call.done:
+            await candidate.leave()  # the client has gone
+        return self._locked(candidate, found)
+
+    @staticmethod
+    def _locked(candidate: Candidate, found: Any) -> bytes:
+        return LockResponse(header=found.header, key=candidate.key).SerializeToString()
+
+    async def unlock(self, call: LongRunningCall, request: Any) -> bytes:
+        """Unlock: delete the key, without a check of its owner."""
+        delete = RequestOp(request_delete_range=DeleteRangeRequest(key=request.key))
+        done = await self._within.of(call.call).txn(TxnRequest(success=[delete]))
+        return UnlockResponse(header=done.header).SerializeToString()

@@ -1,0 +1,153 @@
+"""The supported part of etcdserverpb.Maintenance."""
+
+from __future__ import annotations
+
+from typing import Any, NoReturn
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twistedetcd.api.calls import answer, method
+from twistedetcd.api.rpc.downgrade import DowngradeAPI
+from twistedetcd.api.rpc.health import Health as Health  # where release 0.1.0 had it
+from twistedetcd.api.rpc.snapshot import SnapshotAPI
+from twistedetcd.api.security.access import Access, check_user
+from twistedetcd.apply import request as kinds
+from twistedetcd.cluster.alarms import name_of
+from twistedetcd.config import ETCD_VERSION
+from twistedetcd.errors import BackendError, EtcdError, UnknownActionError, UnsupportedError
+from twistedetcd.mvcc.hash import KeyValueHash, hash_others
+from twistedetcd.pb import rpc_pb2
+from twistedetcd.protocols.grpc import Call, Method
+from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.wait import Reply
+
+
+class Maintenance:
+    """
+    The maintenance calls of one member.
+
+    Args:
+        member: The member.
+        access: Lets callers through.
+    """
+
+    _log = Logger()
+
+    def __init__(self, member: EtcdServer, access: Access) -> None:
+        self._member = member
+        self._access = access
+
+    def methods(self) -> dict[str, Method]:
+        """By name."""
+        member = self._member
+        return {
+            "Status": method(member, rpc_pb2.StatusRequest, self.status),
+            "Hash": method(member, rpc_pb2.HashRequest, self.hash),
+            "HashKV": method(member, rpc_pb2.HashKVRequest, self.hash_kv),
+            "Alarm": method(member, rpc_pb2.AlarmRequest, self.alarm),
+            "Snapshot": SnapshotAPI(member, self._access).method(),
+            "MoveLeader": method(member, rpc_pb2.MoveLeaderRequest, self.move_leader),
+            "Downgrade": DowngradeAPI(member, self._access).method(),
+            "Defragment": method(member, rpc_pb2.DefragmentRequest, self.defragment),
+        }
+
+    def status(self, call: Call, raw: bytes, request: Any) -> None:
+        """Status: this member's own view, at once."""
+        member = self._member
+        raft = member.node.raft.status()
+        response = rpc_pb2.StatusResponse(
+            version=ETCD_VERSION,
+            dbSize=member.pending.size_bytes(),
+            leader=raft.soft_state.lead,
+            raftIndex=raft.hard_state.commit,
+            raftTerm=raft.hard_state.term,
+            raftAppliedIndex=member.applied_index,
+            dbSizeInUse=member.pending.size_in_use_bytes(),
+            storageVersion=member.cluster.storage_version,
+            dbSizeQuota=member.quota.stated,
+            isLearner=member.learner,
+            downgradeInfo=rpc_pb2.DowngradeInfo(
+                enabled=bool(member.cluster.downgrade), targetVersion=member.cluster.downgrade
+            ),
+        )
+        if not raft.soft_state.lead:
+            response.errors.append("etcdserver: no leader")
+        # Go's way to write a message.
+        response.errors.extend(
+            (f"memberID:{alarm.memberID} " if alarm.memberID else "") + f"alarm:{name_of(alarm.alarm)} "
+            for alarm in member.alarms.active()
+        )
+        call.reply(self._header() + response.SerializeToString())
+
+    def hash(self, call: Call, raw: bytes, request: Any) -> None:
+        """Hash: of all that the members have in common; see `hash_others`."""
+        member, header = self._member, self._header()
+
+        def response(crc: int) -> bytes:
+            return header + rpc_pb2.HashResponse(hash=crc).SerializeToString()
+
+        hashed = member.hash(0)
+        hashed.addCallback(lambda keys: member.read_slowly(hash_others(member.pending, keys.hash)))
+        answer(call, hashed.addCallback(response))
+
+    def hash_kv(self, call: Call, raw: bytes, request: Any) -> None:
+        """HashKV; the header has the revision at the call, as does a hash of the current revision."""
+        header = self._header()
+
+        def response(result: KeyValueHash) -> bytes:
+            hashed = rpc_pb2.HashKVResponse(
+                hash=result.hash, compact_revision=result.compact_revision, hash_revision=result.revision
+            )
+            return header + hashed.SerializeToString()
+
+        answer(call, self._member.hash(request.revision).addCallback(response))
+
+    def move_leader(self, call: Call, raw: bytes, request: Any) -> None:
+        """MoveLeader."""
+        moved = self._member.clustering.move_leader(request.targetID)
+        answer(call, moved.addCallback(lambda _: rpc_pb2.MoveLeaderResponse().SerializeToString()))
+
+    def alarm(self, call: Call, raw: bytes, request: Any) -> None:
+        """Alarm: every user may see the alarms; root may raise and disarm them."""
+        if request.action == rpc_pb2.AlarmRequest.GET:
+            self._access.for_users(call, lambda: answer(call, self._alarms(call, request)))
+        elif request.action in rpc_pb2.AlarmRequest.AlarmAction.values():
+            self._access.for_root(call, lambda: answer(call, self._change_alarm(raw, request)))
+        else:
+            raise UnknownActionError
+
+    def _alarms(self, call: Call, request: Any) -> Deferred[bytes]:
+        def response(_: object) -> bytes:
+            alarms = self._member.alarms.active(request.alarm)
+            return self._header() + rpc_pb2.AlarmResponse(alarms=alarms).SerializeToString()
+
+        return self._access.linearized(call, check_user).addCallback(response)
+
+    def _change_alarm(self, raw: bytes, request: Any) -> Deferred[bytes]:
+        """Raise or disarm one, once all members know what an alarm forbids."""
+        known = self._member.alarm_controller.check_capable(request.action)
+
+        def propose(_: None) -> Deferred[bytes]:
+            reply = Reply()
+            self._member.propose(kinds.ALARM, raw, request, reply)
+            return reply.done
+
+        return known.addCallback(propose)
+
+    def defragment(self, call: Call, raw: bytes, request: Any) -> None:
+        """Defragment this member's store; others go on meanwhile."""
+        defragmentation = self._member.defragmentation
+        if defragmentation is None:
+            raise UnsupportedError("this member's engine cannot be replaced by another")
+        answer(call, defragmentation.run().addCallbacks(lambda _: b"", self._not_defragmented))
+
+    def _not_defragmented(self, failure: Failure) -> NoReturn:
+        failure.trap(OSError, BackendError)  # such as a disk without room for the copy
+        reason = failure.getErrorMessage()
+        self._log.warn("The store was not defragmented: {reason}", reason=reason)
+        raise EtcdError(f"the store was not defragmented: {reason}")
+
+    def _header(self) -> bytes:
+        return self._member.header.field(self._member.store.revision, self._member.applied_term)

@@ -1,0 +1,149 @@
+"""
+Queues of candidates: the keys below a name, each with its owner's lease, in the order of their creation.
+
+The first one has the lock, or leads.  Each waits only for the one before it, so that one wakes when one
+leaves (upstream's client/v3/concurrency package).
+"""
+
+from __future__ import annotations
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from twistedetcd.api.inprocess import LocalCalls
+from twistedetcd.errors import EtcdError
+from twistedetcd.pb.kv_pb2 import KeyValue
+from twistedetcd.pb.rpc_pb2 import (
+    Compare,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+    TxnResponse,
+)
+
+TTL_SECONDS = 60  # of the lease granted to a candidate whose client gives none
+
+
+def prefix_of(name: bytes) -> tuple[bytes, bytes]:
+    """The range of a name's candidates, and of no other name's."""
+    return name + b"/", name + b"0"
+
+
+def first_in(name: bytes) -> RangeRequest:
+    """A request for the first candidate in the queue."""
+    key, end = prefix_of(name)
+    return RangeRequest(
+        key=key, range_end=end, sort_target=RangeRequest.CREATE, sort_order=RangeRequest.ASCEND, limit=1
+    )
+
+
+def created_at(key: bytes, revision: int) -> Compare:
+    """Compares a key's create revision; ``revision`` 0 means that the key does not exist."""
+    return Compare(key=key, target=Compare.CREATE, result=Compare.EQUAL, create_revision=revision)
+
+
+def delete_candidate(key: bytes, revision: int) -> TxnRequest:
+    """A request to delete a candidate, but not a later one with the same key."""
+    delete = RequestOp(request_delete_range=DeleteRangeRequest(key=key))
+    return TxnRequest(compare=[created_at(key, revision)], success=[delete])
+
+
+class Candidate:
+    """
+    One candidate in a queue.
+
+    Args:
+        within: Makes its calls.
+        name: The lock or election.
+        lease: The candidate's lease; a lease has at most one candidate for each name.
+
+    Attributes:
+        key: Its key.
+        revision: Its key's create revision; 0 before `enter`.
+        entered: The response to the transaction of `enter`.
+    """
+
+    entered: TxnResponse
+
+    def __init__(self, within: LocalCalls, name: bytes, lease: int) -> None:
+        self._within = within
+        self._name = name
+        self._lease = lease
+        self.key = prefix_of(name)[0] + b"%x" % lease
+        self.revision = 0
+        self._waiting: Deferred[None] | None = None
+        self._cancelled = False
+
+    async def enter(self, value: bytes) -> KeyValue | None:
+        """
+        Enter at the end of the queue, unless the candidate is in it already.
+
+        Returns:
+            Its record if it is.
+
+        Raises:
+            EtcdError: The transaction was refused.
+        """
+        put = RequestOp(request_put=PutRequest(key=self.key, value=value, lease=self._lease))
+        get = RequestOp(request_range=RangeRequest(key=self.key))
+        first = RequestOp(request_range=first_in(self._name))
+        self.entered = entered = await self._within.txn(
+            TxnRequest(compare=[created_at(self.key, 0)], success=[put, first], failure=[get, first])
+        )
+        before = None if entered.succeeded else entered.responses[0].response_range.kvs[0]
+        self.revision = entered.header.revision if before is None else before.create_revision
+        return before
+
+    @property
+    def is_first(self) -> bool:
+        """Whether the candidate was the first one when it entered."""
+        return self.entered.responses[1].response_range.kvs[0].create_revision == self.revision
+
+    async def turn(self) -> None:
+        """
+        Wait until no candidate is before this one.
+
+        Raises:
+            CancelledError: `cancel` was called.
+            EtcdError: The queue could not be read.
+        """
+        key, end = prefix_of(self._name)
+        before = RangeRequest(
+            key=key,
+            range_end=end,
+            max_create_revision=self.revision - 1,
+            sort_target=RangeRequest.CREATE,
+            sort_order=RangeRequest.DESCEND,
+            limit=1,
+        )
+        while True:
+            if self._cancelled:
+                raise CancelledError
+            found = await self._within.get(before)
+            kvs = found.responses[0].response_range.kvs
+            if not kvs:
+                return
+            if not self._cancelled:
+                self._waiting = self._within.gone(kvs[0].key, found.header.revision)
+                await self._waiting
+                self._waiting = None
+
+    async def still_there(self) -> TxnResponse | None:
+        """Read the candidate's key; returns the response, or ``None`` if the candidate has lost its place."""
+        found = await self._within.get(RangeRequest(key=self.key))
+        kvs = found.responses[0].response_range.kvs
+        return found if kvs and kvs[0].create_revision == self.revision else None
+
+    def cancel(self) -> None:
+        """Give up; `turn` ends."""
+        self._cancelled = True
+        if self._waiting is not None:
+            self._waiting.cancel()
+
+    async def leave(self) -> None:
+        """Delete the candidate's key; if that fails, the key goes when its lease ends."""
+        try:
+            await self._within.txn(delete_candidate(self.key, self.revision))
+        except EtcdError:
+            return

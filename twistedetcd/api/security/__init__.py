@@ -1,0 +1,1 @@
+"""Authentication and authorization of calls: identities, tokens, passwords and per-method guards."""

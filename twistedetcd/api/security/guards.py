@@ -1,0 +1,111 @@
+"""
+The access policy of every gRPC method, and the guard that enforces it.
+
+`twistedetcd.api.methods.methods` passes each handler through `guard`, which has no default: a member does not
+start with a method that is missing from `POLICIES`.  gRPC, the JSON gateway and the in-process client share
+the resulting table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import Enum, auto
+from types import MappingProxyType
+
+from twistedetcd.api.calls import check_metadata, not_for_learners, refuse
+from twistedetcd.api.security.access import Access, Admit
+from twistedetcd.errors import EtcdError
+from twistedetcd.protocols.grpc import Call, Method
+from twistedetcd.server.member import EtcdServer
+
+
+class Policy(Enum):
+    """Which callers may use a method while authentication is enabled."""
+
+    PUBLIC = auto()
+    """Any caller, with or without credentials."""
+    USER = auto()
+    """Any authenticated user.  The handler may check permissions on keys as well."""
+    ROOT = auto()
+    """Users with the root role."""
+    PER_REQUEST = auto()
+    """
+    The handler consults `Access` for each request message.  This is for streams, and for checks that depend
+    on the request or that etcd makes only after validating it or after a linearizable read.
+    """
+
+
+_SERVICES = {
+    "etcdserverpb.KV": {Policy.PER_REQUEST: "Range RangeStream Put DeleteRange Txn", Policy.ROOT: "Compact"},
+    "etcdserverpb.Watch": {Policy.PER_REQUEST: "Watch"},
+    "etcdserverpb.Lease": {
+        Policy.USER: "LeaseGrant LeaseRevoke LeaseTimeToLive",
+        Policy.PER_REQUEST: "LeaseKeepAlive LeaseLeases",
+    },
+    "etcdserverpb.Cluster": {
+        Policy.USER: "MemberList",
+        Policy.ROOT: "MemberRemove MemberUpdate MemberPromote",
+        Policy.PER_REQUEST: "MemberAdd",
+    },
+    "etcdserverpb.Maintenance": {
+        Policy.USER: "Status",
+        Policy.ROOT: "Hash HashKV MoveLeader Downgrade Defragment",
+        Policy.PER_REQUEST: "Alarm Snapshot",
+    },
+    "etcdserverpb.Auth": {
+        Policy.PUBLIC: "Authenticate",
+        Policy.ROOT: "AuthEnable AuthDisable UserDelete UserGrantRole UserRevokeRole "
+        "RoleAdd RoleDelete RoleGrantPermission RoleRevokePermission",
+        Policy.PER_REQUEST: "AuthStatus UserAdd UserChangePassword UserGet UserList RoleGet RoleList",
+    },
+    "v3lockpb.Lock": {Policy.PER_REQUEST: "Lock Unlock"},
+    "v3electionpb.Election": {Policy.PER_REQUEST: "Campaign Proclaim Leader Observe Resign"},
+    "grpc.health.v1.Health": {Policy.PUBLIC: "Check List Watch"},
+}
+
+POLICIES: Mapping[str, Policy] = MappingProxyType(
+    {
+        f"/{service}/{name}": policy
+        for service, policies in _SERVICES.items()
+        for policy, names in policies.items()
+        for name in names.split()
+    }
+)
+"""The policy of each method, by path."""
+
+_FOR_LEARNERS = {
+    # A learner refuses by itself the proposals and linearizable reads of these methods.
+    *("/etcdserverpb.KV/" + name for name in ("Range", "RangeStream", "Put")),
+    *("/etcdserverpb.Maintenance/" + name for name in ("Status", "Snapshot")),
+}
+
+
+def guard(member: EtcdServer, access: Access, path: str, handler: Method) -> Method:
+    """
+    Wrap the handler of a method in the learner check and the method's access policy.
+
+    Raises:
+        LookupError: The method has no policy.
+    """
+    if path not in POLICIES:
+        raise LookupError(f"{path} has no access policy: add one to {__name__}")
+    admit = {Policy.USER: access.for_users, Policy.ROOT: access.for_root}.get(POLICIES[path])
+    if admit is not None:
+        handler = _restricted(member, admit, handler)
+    return handler if path in _FOR_LEARNERS else not_for_learners(member, handler)
+
+
+def _restricted(member: EtcdServer, admit: Admit, handler: Method) -> Method:
+    handle = handler.unary
+    assert handle is not None, "a stream must check each request message"
+
+    def unary(call: Call, raw: bytes) -> None:
+        try:
+            if call.request.terms is not None:
+                check_metadata(member, call.request.terms)  # etcd checks the metadata before the caller
+        except EtcdError as error:
+            refuse(call, error)
+        else:
+            admit(call, lambda: handle(call, raw))
+
+    return Method(unary=unary)

@@ -1,0 +1,214 @@
+"""
+The tokens that users log in for: etcd's simple ones, and JSON Web Tokens (``--auth-token``).
+
+A simple token is known to all members, and each counts for itself how long it has not been used.  A JWT is
+known to nobody: it says whose it is, since when and for how long, and is signed.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import string
+from collections.abc import Callable
+from math import inf
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IDelayedCall
+from twisted.logger import Logger
+
+from twistedetcd.api.security.jwtkeys import Keys, read_keys
+from twistedetcd.apply import request as kinds
+from twistedetcd.auth.store import Caller
+from twistedetcd.config.tokens import SignedTokenOptions
+from twistedetcd.errors import MemberError, VerifyOnlyError
+from twistedetcd.pb.raft_internal_pb2 import InternalAuthenticateRequest
+from twistedetcd.pb.rpc_pb2 import AuthenticateResponse
+from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.wait import Reply
+
+PREFIX_LETTERS = 16  # drawn for each simple token
+SWEEP_SECONDS = 1.0
+KNOWN_MAX = 10_000  # signed tokens whose signature was checked; beyond, all are checked again
+
+
+class SimpleTokens:
+    """
+    Tokens that mean nothing by themselves.
+
+    Args:
+        member: The member.
+        ttl_seconds: How long one lasts that is not used.
+        draw: Returns a number below the one that it is given, which nobody can guess.
+    """
+
+    def __init__(
+        self, member: EtcdServer, ttl_seconds: float = 300.0, draw: Callable[[int], int] = secrets.randbelow
+    ) -> None:
+        self._member = member
+        self._draw = draw
+        self._auth = member.auth
+        self._ttl_seconds = ttl_seconds
+        self._callers: dict[str, Caller] = {}
+        """Of tokens that were used since the last change of users or roles."""
+        self._used: set[str] = set()
+        """Those that were used since the last look at what has expired."""
+        self._until: dict[str, float] = {}
+        """When each expires, the first one first."""
+        self._sweeping: IDelayedCall | None = None
+        self._auth.on_changed.append(self._changed)
+        self._changed()
+
+    def _changed(self) -> None:
+        self._callers.clear()
+        if self._auth.enabled and self._sweeping is None:
+            self._sweep()
+        elif not self._auth.enabled:
+            self.stop()
+
+    def stop(self) -> None:
+        """See `Tokens`."""
+        if self._sweeping is not None:
+            self._sweeping.cancel()
+            self._sweeping = None
+
+    def caller(self, token: str) -> Caller | None:
+        """See `Tokens`; a use makes the token last longer."""
+        caller = self._callers.get(token)
+        if caller is None:
+            name = self._auth.sessions.user_of.get(token)
+            if name is None:
+                return None
+            caller = self._callers[token] = Caller(name, self._auth.revision)
+        self._used.add(token)
+        return caller
+
+    def _sweep(self) -> None:
+        clock, sessions, until = self._member.clock, self._auth.sessions, self._until
+        self._sweeping = clock.callLater(SWEEP_SECONDS, self._sweep)
+        now = clock.seconds()
+        for token in self._used.union(sessions.take_new()):
+            until.pop(token, None)
+            until[token] = now + self._ttl_seconds
+        self._used.clear()
+        while until and next(iter(until.values())) <= now:
+            token = next(iter(until))
+            del until[token]
+            self._callers.pop(token, None)
+            sessions.forget(token)
+
+    def log_in(self, name: str) -> Deferred[bytes]:
+        """See `Tokens`: the members hear of it through the log."""
+        letters = string.ascii_letters
+        drawn = "".join([letters[self._draw(len(letters))] for _ in range(PREFIX_LETTERS)])
+        request = InternalAuthenticateRequest(name=name, simple_token=drawn)
+        answer = Reply()
+        self._member.propose(kinds.AUTHENTICATE, request.SerializeToString(), request, answer)
+        return answer.done
+
+
+class SignedTokens:
+    """
+    JSON Web Tokens with the claims ``username``, ``revision`` and ``exp``.
+
+    They may be signed elsewhere, with a key whose public half is here.
+
+    Args:
+        member: The member.
+        options: What the operator has set.
+        wall: The wall clock, in seconds of Unix time, since that is what such tokens are about.
+
+    Raises:
+        MemberError: A key cannot be used; the text names the file.
+    """
+
+    _log = Logger()
+
+    def __init__(self, member: EtcdServer, options: SignedTokenOptions, wall: Callable[[], float]) -> None:
+        self._member = member
+        self._options = options
+        self._wall = wall
+        self._known: dict[str, tuple[Caller, float]] = {}
+        self._looked_at = member.clock.seconds()
+        self._stamps = self._look()
+        self._keys = read_keys(options)
+
+    def stop(self) -> None:
+        """See `Tokens`."""
+
+    def _look(self) -> list[tuple[int, int, int] | None]:
+        return [_stamp(path) for path in (self._options.private_key_file, self._options.public_key_file)]
+
+    def _current_keys(self) -> Keys:
+        """The keys in the files; ones that cannot be used leave in use what was read before."""
+        now = self._member.clock.seconds()
+        if now - self._looked_at >= 1:
+            self._looked_at = now
+            try:
+                stamps = self._look()
+                if stamps != self._stamps:
+                    self._stamps = stamps
+                    self._keys = read_keys(self._options)
+                    self._known.clear()
+            except MemberError as error:
+                self._log.warn(
+                    "Changed keys of tokens cannot be used, the old ones stay: {error}", error=error
+                )
+        return self._keys
+
+    def caller(self, token: str) -> Caller | None:
+        """See `Tokens`."""
+        keys = self._current_keys()
+        known = self._known.get(token)
+        if known is None:
+            known = self._read(token, keys)
+            if known is None:
+                return None
+            if len(self._known) >= KNOWN_MAX:
+                self._known.clear()
+            self._known[token] = known
+        caller, expires = known
+        return caller if self._wall() < expires else None
+
+    def _read(self, token: str, keys: Keys) -> tuple[Caller, float] | None:
+        try:
+            claims = keys.verify(token)
+        except ValueError as error:
+            self._log.debug("A token is refused: {reason}", reason=str(error))
+            return None
+        name, revision = claims.get("username"), claims.get("revision", "")
+        begins, expires = claims.get("nbf", 0), claims.get("exp", inf)
+        numbers = (revision, begins, expires)
+        if not isinstance(name, str) or any(type(number) not in (int, float) for number in numbers):
+            return None
+        if not -inf < revision < inf:
+            return None
+        return None if self._wall() < begins else (Caller(name, int(revision)), expires)
+
+    def log_in(self, name: str) -> Deferred[bytes]:
+        """
+        See `Tokens`.
+
+        Raises:
+            VerifyOnlyError: Tokens are signed elsewhere.
+        """
+        member, keys = self._member, self._current_keys()
+        if not keys.can_sign:
+            raise VerifyOnlyError
+        claims = {
+            "username": name,
+            "revision": member.auth.revision,
+            "exp": int(self._wall() + self._options.ttl_seconds),
+        }
+        token = keys.sign(claims)
+        header = member.header.field(member.store.revision, member.applied_term)
+        return succeed(header + AuthenticateResponse(token=token).SerializeToString())
+
+
+def _stamp(path: str) -> tuple[int, int, int] | None:
+    """What changes with a file; ``None`` if there is none."""
+    try:
+        found = os.stat(path)
+    except OSError:  # reading it will tell
+        return None
+    return found.st_ctime_ns, found.st_size, found.st_ino

@@ -1,0 +1,60 @@
+"""A user's effective permissions, merged from all of the user's roles."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import Enum
+from typing import NamedTuple
+
+from twistedetcd.pb.auth_pb2 import Permission, Role, User
+from twistedetcd.util.intervals import Intervals
+
+_OPEN_END = b"\0"
+
+
+class Access(Enum):
+    """The kind of key access that a request needs: read or write."""
+
+    READ = (Permission.READ, Permission.READWRITE)
+    WRITE = (Permission.WRITE, Permission.READWRITE)
+
+
+class KeyPermissions(NamedTuple):
+    """
+    The key ranges that a user may read and write.  Write permission does not imply read permission.
+
+    Attributes:
+        is_root: Whether the user has the root role, which permits everything.
+    """
+
+    is_root: bool
+    readable: Intervals
+    writable: Intervals
+
+    def of(self, access: Access) -> Intervals:
+        """Return the key ranges permitted for the given kind of access."""
+        return self.readable if access is Access.READ else self.writable
+
+
+def rights_of(user: User, roles: Mapping[str, Role]) -> KeyPermissions:
+    """
+    Merge the permissions of a user's roles.  Adjacent ranges permit a request that spans both.
+
+    Args:
+        user: The user.
+        roles: All roles, by name; one that is missing allows nothing.
+    """
+    rights = KeyPermissions("root" in user.roles, Intervals(), Intervals())
+    for role in filter(None, map(roles.get, user.roles)):
+        for permission in role.keyPermission:
+            for access in Access:
+                if permission.permType in access.value:
+                    _add(rights.of(access), permission.key, permission.range_end)
+    return rights
+
+
+def _add(keys: Intervals, key: bytes, end: bytes) -> None:
+    if end == _OPEN_END:
+        keys.add(key, None)
+    else:
+        keys.add(key, end or key + b"\0")

@@ -1,0 +1,287 @@
+"""The ``check`` commands: load tests with the workloads and pass criteria of ``etcdctl``."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from itertools import count
+from math import sqrt
+from typing import Any, NamedTuple
+from urllib.request import urlopen
+
+from twisted.internet.defer import Deferred, gatherResults
+
+from twistedetcd.cli.ctl.commands import Command
+from twistedetcd.cli.ctl.errors import BAD_FEATURE, INVALID_INPUT, CommandError
+from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.flags import SWITCH, TEXT, Flag
+from twistedetcd.cli.numbers import quoted
+from twistedetcd.cli.progress import ALMOST, progress
+from twistedetcd.client.txn import prefix, range_of
+from twistedetcd.errors import EtcdError
+from twistedetcd.pb.rpc_pb2 import (
+    CompactionRequest,
+    DefragmentRequest,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+)
+
+PERF_SECONDS = 60
+CLEANUP_SECONDS = 30.0
+SLOWEST_SECONDS_MAX, DEVIATION_SECONDS_MAX, RATE_MIN = 0.5, 0.1, 0.9
+MEMORY = "process_resident_memory_bytes"
+_NAMES = {
+    "s": "s",
+    "small": "s",
+    "m": "m",
+    "medium": "m",
+    "l": "l",
+    "large": "l",
+    "xl": "xl",
+    "xLarge": "xl",
+}
+
+
+class _Load(NamedTuple):
+    """A workload: puts (per second for ``perf``, in total for ``datascale``) and concurrent clients."""
+
+    puts: int
+    clients: int
+
+
+_PERF = {"s": _Load(150, 50), "m": _Load(1000, 200), "l": _Load(8000, 500), "xl": _Load(15000, 1000)}
+_SCALE = {
+    "s": _Load(10_000, 50),
+    "m": _Load(100_000, 200),
+    "l": _Load(1_000_000, 500),
+    "xl": _Load(3_000_000, 1000),
+}
+
+
+class _LoadGenerator:
+    """
+    A load generator that writes random keys and records latencies and errors.
+
+    Args:
+        ctl: The command's context.
+        key_bytes: Key length, excluding the prefix.
+        value: The value written to every key.
+    """
+
+    def __init__(self, ctl: Invocation, key_bytes: int, value: bytes) -> None:
+        self.failures: Counter[str] = Counter()
+        self.seconds: list[float] = []
+        self._ctl = ctl
+        self._prefix = os.fsencode(ctl.flags["prefix"])
+        self._padding = bytes(key_bytes - 8)
+        self._value = value
+
+    async def put(self) -> None:
+        """Write one random key and record the latency."""
+        ctl, clock = self._ctl, self._ctl.outside.reactor
+        key = self._prefix + os.urandom(8) + self._padding
+        channel = await ctl.channel()
+        began = clock.seconds()
+        try:
+            await channel.call("/etcdserverpb.KV/Put", PutRequest(key=key, value=self._value))
+        except EtcdError as error:
+            self.failures[ctl.explained(error)] += 1
+        self.seconds.append(clock.seconds() - began)
+
+    def print_failures(self) -> None:
+        """Print each distinct error with its count."""
+        if self.failures:
+            lines = (f"FAIL: ERROR({reason}) -> {times}" for reason, times in self.failures.items())
+            self._ctl.output.lines(["FAIL: too many errors", *lines])
+
+
+def _load(ctl: Invocation, loads: dict[str, _Load]) -> _Load:
+    name = ctl.flags["load"]
+    if name not in _NAMES:
+        raise CommandError(f"unknown load option {name}", BAD_FEATURE)
+    return loads[_NAMES[name]]
+
+
+async def _require_empty_prefix(ctl: Invocation, hint: str) -> None:
+    """Raise `CommandError` if keys already exist under the test prefix."""
+    where = ctl.flags["prefix"]
+    found = await ctl.call("KV/Range", RangeRequest(**range_of(*prefix(os.fsencode(where))), limit=1))
+    if found.kvs:
+        raise CommandError(f"prefix {quoted(where)} has keys. Delete with {hint} first", INVALID_INPUT)
+
+
+async def _run_concurrently(clients: int, work: Callable[[], Awaitable[None]]) -> None:
+    """Run ``work`` once per client, concurrently, and wait for all to finish."""
+
+    async def one() -> None:
+        await work()
+
+    await gatherResults([Deferred.fromCoroutine(one()) for _ in range(clients)])
+
+
+async def _clean(ctl: Invocation, compacts: bool) -> None:
+    """Delete the test keys, then compact the history if ``compacts`` is true."""
+    channel = await ctl.channel()
+    request = DeleteRangeRequest(**range_of(*prefix(os.fsencode(ctl.flags["prefix"]))))
+    answer: Any = await channel.call("/etcdserverpb.KV/DeleteRange", request, CLEANUP_SECONDS)
+    if compacts:
+        revision = answer.header.revision
+        ctl.output.lines([f"Compacting with revision {revision}"])
+        compaction = CompactionRequest(revision=revision, physical=True)
+        await channel.call("/etcdserverpb.KV/Compact", compaction, CLEANUP_SECONDS)
+        ctl.output.lines([f"Compacted with revision {revision}"])
+
+
+async def _defragment(ctl: Invocation) -> None:
+    for endpoint in await ctl.endpoints():
+        ctl.output.lines([f"Defragmenting {quoted(endpoint)}"])
+        channel = ctl.outside.connect(ctl.settings, [endpoint])
+        await channel.call("/etcdserverpb.Maintenance/Defragment", DefragmentRequest(), CLEANUP_SECONDS)
+        ctl.output.lines([f"Defragmented {quoted(endpoint)}"])
+
+
+async def _perf(ctl: Invocation) -> None:
+    load = _load(ctl, _PERF)
+    clock, where = ctl.outside.reactor, ctl.flags["prefix"]
+    await _require_empty_prefix(ctl, f"'{ctl.program} del --prefix {where}'")
+    puts = _LoadGenerator(ctl, 256, bytes(1024))
+    report, numbers, began = progress(), count(), clock.seconds()
+    is_interrupted = False
+
+    def end(_: None) -> None:
+        nonlocal is_interrupted
+        is_interrupted = True
+
+    ctl.outside.interrupted().addCallback(end)
+
+    async def work() -> None:
+        while not is_interrupted and (due := next(numbers) / load.puts) < PERF_SECONDS:
+            early = began + due - clock.seconds()
+            if early > 0:
+                await ctl.pause(early)
+            await puts.put()
+            report(min(due / PERF_SECONDS, ALMOST))
+
+    await _run_concurrently(load.clients, work)
+    report(1.0)
+    total = clock.seconds() - began
+    await _clean(ctl, ctl.flags["auto-compact"])
+    if is_interrupted:
+        raise CommandError("interrupted; the test keys were deleted")
+    if ctl.flags["auto-defrag"]:
+        await _defragment(ctl)
+    if not _report_results(ctl, puts, load, total):
+        ctl.output.lines(["FAIL"])
+        raise CommandError("")
+    ctl.output.lines(["PASS"])
+
+
+def _report_results(ctl: Invocation, puts: _LoadGenerator, load: _Load, total_seconds: float) -> bool:
+    """Print throughput and latency results, and return whether the check passed."""
+    puts.print_failures()
+    rate = len(puts.seconds) / total_seconds
+    average = sum(puts.seconds) / len(puts.seconds)
+    deviation = sqrt(sum((one - average) ** 2 for one in puts.seconds) / len(puts.seconds))
+    slowest = max(puts.seconds)
+    is_quick, is_short = rate / load.puts > RATE_MIN, slowest <= SLOWEST_SECONDS_MAX
+    is_even = deviation <= DEVIATION_SECONDS_MAX
+    writes = f"{int(rate) + 1} writes/s"
+    ctl.output.lines(
+        [
+            f"PASS: Throughput is {writes}" if is_quick else f"FAIL: Throughput too low: {writes}",
+            f"{'PASS: Slowest request took' if is_short else 'Slowest request took too long:'} {slowest:f}s",
+            f"{'PASS: Stddev is' if is_even else 'Stddev too high:'} {deviation:f}s",
+        ]
+    )
+    return is_quick and is_short and is_even and not puts.failures
+
+
+async def _datascale(ctl: Invocation) -> None:
+    load = _load(ctl, _SCALE)
+    await _require_empty_prefix(ctl, f"{ctl.program} del --prefix {ctl.flags['prefix']}")
+    [endpoint, *_] = await ctl.endpoints()
+    before = _memory_bytes(ctl, endpoint, "before")
+    puts = _LoadGenerator(ctl, 512, bytes(512))
+    ctl.output.lines(
+        [
+            f"Start data scale check for work load [{load.puts} key-value pairs, 1024 bytes per key-value, "
+            f"{load.clients} concurrent clients]."
+        ]
+    )
+    report, numbers = progress(), count()
+
+    async def work() -> None:
+        while (number := next(numbers)) < load.puts:
+            await puts.put()
+            report(min(number / load.puts, ALMOST))
+
+    await _run_concurrently(load.clients, work)
+    report(1.0)
+    after = _memory_bytes(ctl, endpoint, "after")
+    await _clean(ctl, ctl.flags["auto-compact"])
+    if ctl.flags["auto-defrag"]:
+        await _defragment(ctl)
+    if puts.failures:
+        puts.print_failures()
+        raise CommandError("")
+    used = (after - before) / 1024**2
+    ctl.output.lines([f"PASS: Approximate system memory used : {used:.2f} MB."])
+
+
+def _memory_bytes(ctl: Invocation, endpoint: str, when: str) -> float:
+    """Return a member's resident memory from ``/metrics``; no RPC reports it."""
+    settings = ctl.settings
+    url = endpoint if "://" in endpoint else f"http://{endpoint}"
+    context = None
+    try:
+        if url.startswith("https://"):
+            context = ssl.create_default_context(cafile=settings["cacert"] or None)
+            if settings["cert"]:
+                context.load_cert_chain(settings["cert"], settings["key"])
+            if settings["insecure-skip-tls-verify"]:
+                context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        with urlopen(f"{url}/metrics", timeout=settings["command-timeout"], context=context) as answer:
+            lines = answer.read().decode().splitlines()
+    except OSError as error:
+        ctl.output.lines([f"fetch error: {error}"])
+        lines = []
+    for line in lines:
+        if line.startswith(f"{MEMORY} "):
+            return float(line.split()[1])
+    ctl.output.lines([f"FAIL: Could not read {MEMORY} {when} the put operations."])
+    raise CommandError("")
+
+
+def _flags(name: str, loads: dict[str, _Load], unit: str) -> tuple[Flag, ...]:
+    sizes = ", ".join(f"{size} ({load.puts})" for size, load in loads.items())
+    return (
+        Flag("auto-compact", SWITCH, "false", "Afterwards, discard the history of all keys in the cluster"),
+        Flag("auto-defrag", SWITCH, "false", "Afterwards, defragment the database of each endpoint"),
+        Flag("load", TEXT, "s", f"Workload size in {unit}: {sizes}"),
+        Flag("prefix", TEXT, f"/etcdctl-check-{name}/", "Unused key prefix under which the test keys go"),
+    )
+
+
+COMMANDS = (
+    Command("check", "<subcommand>", "Run load tests against the cluster"),
+    Command(
+        "check perf",
+        "",
+        "Test write throughput and latency for one minute",
+        _perf,
+        _flags("perf", _PERF, "puts per second"),
+        example="check perf --load=m",
+    ),
+    Command(
+        "check datascale",
+        "",
+        "Measure how much memory a member needs for a number of keys",
+        _datascale,
+        _flags("datascale", _SCALE, "keys"),
+        "If several endpoints are given, memory is measured on the first.",
+        example="check datascale --load=m",
+    ),
+)

@@ -1,0 +1,35 @@
+"""Endpoint discovery through DNS SRV records."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from twistedetcd.cli.ctl.display import Output
+from twistedetcd.cli.ctl.errors import CommandError
+from twistedetcd.cli.numbers import quoted
+from twistedetcd.errors import ConfigError
+from twistedetcd.sockets.discovery import discover_members, system_resolver
+
+
+async def discover(settings: Mapping[str, Any], reactor: Any, errors: Output) -> Sequence[str]:
+    """
+    Resolve ``--discovery-srv`` to endpoints, skipping plaintext ones if ``--insecure-discovery`` is false.
+
+    Raises:
+        CommandError: The lookup found no SRV records.
+    """
+    try:
+        resolver = system_resolver(reactor)
+        found = await discover_members(settings["discovery-srv"], settings["discovery-srv-name"], resolver)
+    except ConfigError as error:
+        raise CommandError(str(error)) from error
+    endpoints = []
+    for member in found:
+        host = f"[{member.host}]" if ":" in member.host else member.host
+        endpoint = f"{member.scheme}://{host}:{member.port}"
+        if member.scheme == "https" or settings["insecure-discovery"]:
+            endpoints.append(endpoint)
+        else:
+            errors.lines([f"ignoring discovered insecure endpoint {quoted(endpoint)}"])
+    return endpoints

@@ -1,0 +1,150 @@
+"""Printing of responses in the ``etcdctl`` output format selected by ``--write-out``."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
+from typing import Any, BinaryIO, NamedTuple
+
+from twistedetcd.cli.ctl.errors import BAD_FEATURE, CommandError
+from twistedetcd.cli.numbers import quoted
+from twistedetcd.cli.printing import table
+
+FORMATS = ("fields", "json", "protobuf", "simple", "table")
+_LINES_AT_ONCE = 1000
+_CONTROLS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\udc80-\udcff]")
+
+
+def text(data: bytes) -> str:
+    """Decode bytes losslessly, so that `Output` writes the original bytes."""
+    return data.decode("utf-8", "surrogateescape")
+
+
+class Output:
+    """
+    A text output stream that writes to files and pipes verbatim.
+
+    On a terminal, control characters other than newline and tab are escaped, because keys and values could
+    otherwise move the cursor or set the window title.
+    """
+
+    def __init__(self, stream: BinaryIO) -> None:
+        self.is_terminal = stream.isatty()
+        self._stream = stream
+
+    def write(self, text: str) -> None:
+        """Write text and flush the stream."""
+        if self.is_terminal:
+            text = _CONTROLS.sub(lambda found: quoted(found[0])[1:-1], text)
+        self._stream.write(text.encode("utf-8", "surrogateescape"))
+        self._stream.flush()
+
+    def lines(self, lines: Iterable[str]) -> None:
+        """Write newline-terminated lines in batches."""
+        rest = iter(lines)
+        while part := list(islice(rest, _LINES_AT_ONCE)):
+            self.write("\n".join([*part, ""]))
+
+
+class Rows(NamedTuple):
+    """Column headers and rows for a response that supports the ``table`` format."""
+
+    heads: Sequence[str]
+    rows: Sequence[Sequence[str]]
+
+
+class Display:
+    """
+    A response printer for one output format.
+
+    Args:
+        form: One of `FORMATS`.
+        is_hex: Whether to print keys, values and IDs in hexadecimal.
+        output: The stream to print to.
+    """
+
+    def __init__(self, form: str, is_hex: bool, output: Output) -> None:
+        self.form = form
+        self.is_hex = is_hex
+        self.output = output
+
+    def show(self, answer: Any, simple: str | Iterable[str] | Rows) -> None:
+        """
+        Print a response.
+
+        Args:
+            answer: The response message.
+            simple: The response in the ``simple`` format: one line, several lines, or rows.
+
+        Raises:
+            CommandError: The selected format does not support this response.
+        """
+        if self.form == "simple" or (self.form == "table" and isinstance(simple, Rows)):
+            self._show_simple(simple)
+        elif self.form == "json":
+            from twistedetcd.cli.ctl.gojson import to_json
+
+            self.output.lines([to_json(answer, self.is_hex)])
+        elif self.form == "fields":
+            from twistedetcd.cli.ctl.fields import to_fields
+
+            lines = to_fields(answer, self.is_hex)
+            if lines is None:
+                raise self.unsupported()
+            self.output.lines(lines)
+        elif self.form == "protobuf":
+            from twistedetcd.cli.ctl.gojson import to_bytes
+
+            self.output.write(text(to_bytes(answer)))
+        else:
+            raise self.unsupported()
+
+    def show_each(
+        self, answers: Sequence[Any], fields: Iterable[str], rows: Rows, simple: Iterable[str] | None = None
+    ) -> None:
+        """
+        Print the responses of several endpoints.
+
+        Args:
+            answers: The responses, structured for the ``json`` format.
+            fields: Lines for the ``fields`` format.
+            rows: Rows for the ``table`` format.
+            simple: Lines for the ``simple`` format; defaults to the rows.
+
+        Raises:
+            CommandError: The selected format is ``protobuf``.
+        """
+        if self.form == "json":
+            from twistedetcd.cli.ctl.gojson import to_json
+
+            self.output.lines([to_json(answers or None)])
+        elif self.form == "fields":
+            self.output.lines(fields)
+        elif self.form == "protobuf":
+            raise self.unsupported()
+        else:
+            self._show_simple(rows if simple is None or self.form == "table" else simple)
+
+    def _show_simple(self, simple: str | Iterable[str] | Rows) -> None:
+        if isinstance(simple, str):
+            simple = [simple]
+        elif isinstance(simple, Rows):
+            simple = [table(*simple)] if self.form == "table" else map(", ".join, simple.rows)
+        self.output.lines(simple)
+
+    def unsupported(self) -> CommandError:
+        """Return the error for a command that does not support the selected format."""
+        return CommandError(f"{self.form} not supported as output format", BAD_FEATURE)
+
+    def records(self, records: Iterable[Any], value_only: bool = False) -> Iterator[str]:
+        """Yield each record's key and value as separate lines."""
+        shown = _hex if self.is_hex else text
+        for record in records:
+            if not value_only:
+                yield shown(record.key)
+            yield shown(record.value)
+
+
+def _hex(data: bytes) -> str:
+    return "".join(f"\\x{byte:02x}" for byte in data)

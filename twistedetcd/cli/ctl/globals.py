@@ -1,0 +1,104 @@
+"""The global flags and their ``ETCDCTL_*`` environment variables."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator, Mapping
+from datetime import UTC, datetime
+from typing import Any
+
+from twistedetcd.cli.ctl.errors import CommandError
+from twistedetcd.cli.flags import DURATION, INT, LIST, SWITCH, TEXT, Flag, MisuseError
+from twistedetcd.cli.numbers import duration_text
+
+GLOBAL_FLAGS = (
+    Flag("cacert", TEXT, "", "PEM file of the CAs trusted to sign server certificates"),
+    Flag("cert", TEXT, "", "PEM file of the client certificate for mutual TLS"),
+    Flag("command-timeout", DURATION, "5s", "Time to wait for the response to each request"),
+    Flag("debug", SWITCH, "false", "Print the effective settings and the client's log to stderr"),
+    Flag("dial-timeout", DURATION, "2s", "Time to wait for a connection to an endpoint"),
+    Flag("discovery-srv", TEXT, "", "Find the endpoints in this domain's DNS SRV records", "d"),
+    Flag("discovery-srv-name", TEXT, "", "Suffix of the SRV service name, as in _etcd-client-SUFFIX"),
+    Flag("endpoints", LIST, "127.0.0.1:2379", "Members to connect to: comma-separated HOST:PORT or URLs"),
+    Flag("hex", SWITCH, "false", "Show keys, values and IDs in hexadecimal"),
+    Flag("insecure-discovery", SWITCH, "true", "Also use plaintext endpoints found by --discovery-srv"),
+    Flag("insecure-skip-tls-verify", SWITCH, "false", "Trust any server certificate, even a forged one"),
+    Flag("insecure-transport", SWITCH, "true", "Use plaintext unless a TLS flag or https URL is given"),
+    Flag("keepalive-time", DURATION, "2s", "Idle time after which the client pings the server"),
+    Flag("keepalive-timeout", DURATION, "6s", "Time to wait for a ping reply before closing the connection"),
+    Flag("key", TEXT, "", "PEM file of the private key for --cert"),
+    Flag("max-recv-bytes", INT, "0", "Largest response to accept, in bytes; 0 means 2 GiB"),
+    Flag("max-request-bytes", INT, "0", "Largest request to send, in bytes; 0 means 2 MiB"),
+    Flag("password", TEXT, "", "Password for --user, whose whole value is then the user name"),
+    Flag("user", TEXT, "", "Authenticate as NAME or NAME:PASSWORD; prompts for a missing password"),
+    Flag("write-out", TEXT, "simple", "Print results as simple, table, json, fields or protobuf", "w"),
+    Flag("auth-jwt-token", TEXT, "", "Authenticate with this JWT instead of a password", is_later=True),
+)
+_PREFIX = "ETCDCTL_"
+_SECRET = ("auth-jwt-token", "password")
+_OTHERS = frozenset({"ETCDCTL_API=3", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"})
+"""Environment variables that set no flag but need no warning.  Version 3 is the only API version."""
+
+
+def variable_of(flag: Flag) -> str:
+    """Return the name of the environment variable that sets a flag."""
+    return _PREFIX + flag.name.upper().replace("-", "_")
+
+
+def read_variables(
+    environ: Mapping[str, str], given: Mapping[str, Any], warn: Callable[[str], None]
+) -> dict[str, Any]:
+    """
+    Read global flag values from ``ETCDCTL_*`` environment variables.
+
+    Args:
+        environ: The process environment.
+        given: The flags set on the command line.
+        warn: Called with each log line.
+
+    Returns:
+        Values by flag name.  Invalid values are skipped, as in ``etcdctl``.
+
+    Raises:
+        CommandError: A flag is set both on the command line and in the environment.
+    """
+    found = {}
+    flags = {variable_of(flag): flag for flag in GLOBAL_FLAGS}
+    for name, text in environ.items():
+        if not name.startswith(_PREFIX) or name in _OTHERS or f"{name}={text}" in _OTHERS:
+            continue
+        flag = flags.get(name)
+        if flag is None:
+            warn(log_line("warn", "unrecognized environment variable", f"{name}={text}"))
+        elif flag.name in given:
+            reason = (
+                "conflicting environment variable is shadowed by corresponding command-line flag "
+                "(either unset environment variable or disable flag))"
+            )
+            warn(log_line("fatal", reason, name))
+            raise CommandError("")
+        elif text:
+            try:
+                found[flag.name] = flag.read(text)
+            except MisuseError as error:
+                warn(log_line("warn", f"ignored: {error}", name))
+    return found
+
+
+def described(settings: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the settings as ``NAME=value`` lines for ``--debug``, omitting secrets."""
+    for flag in GLOBAL_FLAGS:
+        value = settings[flag.name]
+        if flag.name not in _SECRET:
+            if flag.kind is DURATION:
+                value = duration_text(value)
+            elif flag.kind is LIST:
+                value = f"[{','.join(value)}]"
+            yield f"{variable_of(flag)}={str(value).lower() if flag.kind.is_switch else value}"
+
+
+def log_line(level: str, message: str, value: str, name: str = "environment-variable") -> str:
+    """Return an etcd-style JSON log line with one extra field, ``name``, set to ``value``."""
+    now = datetime.now(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
+    line = {"level": level, "ts": now, "msg": message, name: value}
+    return json.dumps(line, ensure_ascii=False, separators=(",", ":"))

@@ -1,0 +1,236 @@
+"""The context passed to a command: its arguments, cluster connection and output streams."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Protocol
+
+from twistedetcd.cli.ctl.display import FORMATS, Display, Output
+from twistedetcd.cli.ctl.errors import BAD_ARGUMENTS, BAD_CONNECTION, BAD_FEATURE, ERROR, CommandError
+from twistedetcd.cli.ctl.globals import GLOBAL_FLAGS, described, log_line, read_variables
+from twistedetcd.cli.ctl.keyboard import user_and_password
+from twistedetcd.client.retry import UnsentError
+from twistedetcd.errors import AuthFailedError, Code, EtcdError, NoPasswordUserError
+from twistedetcd.interfaces import IChannel
+
+if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
+
+TIMEOUT_MESSAGE = "context deadline exceeded"
+SERVICES = "/etcdserverpb."
+REQUEST_BYTES_MAX = 2 * 1024 * 1024
+"""The default request size limit, overridden by ``--max-request-bytes``."""
+
+
+class Outside(Protocol):
+    """A command's access to the operating system: `twistedetcd.cli.ctl.process.Process`, or a test double."""
+
+    @property
+    def reactor(self) -> Any:
+        """The reactor that runs the command."""
+
+    def connect(
+        self, settings: Mapping[str, Any], endpoints: Sequence[str], requires_leader: bool = False
+    ) -> IChannel:
+        """
+        Return a channel to the given endpoints.
+
+        Args:
+            settings: The values of the global flags.
+            endpoints: Client addresses of the members.
+            requires_leader: Fail streaming calls when their member has no leader.
+
+        Raises:
+            CommandError: The endpoints or TLS settings are invalid.
+        """
+
+    def wait(self, doing: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine to completion, propagating its exception."""
+
+    def interrupted(self) -> Deferred[None]:
+        """Return a Deferred that fires on SIGINT or SIGTERM; these no longer terminate the process."""
+
+    def run(self, command: Sequence[str], environ: Mapping[str, str]) -> Deferred[int]:
+        """
+        Run a subprocess.
+
+        Args:
+            command: The program and its arguments.
+            environ: The subprocess's environment.
+
+        Returns:
+            A Deferred that fires with the exit status.
+
+        Raises:
+            CommandError: The program cannot be started.
+        """
+
+    def line(self) -> Deferred[str]:
+        """Return a Deferred that fires with the next line of stdin, or an empty string at EOF."""
+
+
+@dataclass
+class Invocation:
+    """
+    The context for one run of a command.
+
+    Attributes:
+        line: The command line without the command name.
+        words: The positional arguments.
+        flags: Values of the command's and its group's flags.  Read global flags from `settings`.
+        given: Values of the flags set on the command line.
+        program: The name that the program was invoked by.
+        environ: The process environment.
+        outside: Access to the reactor, network, signals and subprocesses.
+        output: The stream for results.
+        errors: The stream for errors and log lines.
+    """
+
+    line: Sequence[str]
+    words: Sequence[str]
+    flags: Mapping[str, Any]
+    given: Mapping[str, Any]
+    program: str
+    environ: Mapping[str, str]
+    outside: Outside
+    output: Output
+    errors: Output
+    _channel: IChannel | None = None
+
+    @cached_property
+    def typed(self) -> Mapping[str, Any]:
+        """The flags set explicitly, on the command line or by environment variables."""
+        return {**read_variables(self.environ, self.given, self.log), **self.given}
+
+    @cached_property
+    def settings(self) -> Mapping[str, Any]:
+        """
+        The effective value of each global flag.
+
+        Raises:
+            CommandError: A flag has an invalid value.
+        """
+        typed = self.typed
+        for name in ("cert", "key", "cacert"):
+            if typed.get(name) == "":
+                raise CommandError(f"empty string is passed to --{name} option", BAD_ARGUMENTS)
+        settings = {flag.name: typed.get(flag.name, flag.initial) for flag in GLOBAL_FLAGS}
+        if not settings["auth-jwt-token"]:
+            user, password = settings["user"], settings["password"]
+            user, password = user_and_password(user, password, "Password: ", self.output)
+            settings |= {"user": user, "password": password}
+        if settings["write-out"] not in FORMATS:
+            raise CommandError("unsupported output format", BAD_FEATURE)
+        if settings["debug"]:
+            self.errors.lines(described(settings))
+        return settings
+
+    @cached_property
+    def display(self) -> Display:
+        """The response printer for the selected output format."""
+        return Display(self.settings["write-out"], self.settings["hex"], self.output)
+
+    def log(self, line: str) -> None:
+        """Write a log line to the error stream."""
+        self.errors.lines([line])
+
+    # Cluster access.
+
+    async def endpoints(self) -> Sequence[str]:
+        """Return the endpoints found by ``--discovery-srv``, falling back to ``--endpoints``."""
+        if self.settings["discovery-srv"]:
+            from twistedetcd.cli.ctl.discovery import discover
+
+            found = await discover(self.settings, self.outside.reactor, self.errors)
+            if found:
+                return found
+        return [endpoint.strip() for endpoint in self.settings["endpoints"]]
+
+    async def channel(self) -> IChannel:
+        """Return the channel to the cluster, creating it on first use."""
+        if self._channel is None:
+            self._channel = self.outside.connect(self.settings, await self.endpoints())
+        return self._channel
+
+    async def call(self, method: str, request: Any, status: int = ERROR, says: str = "{}") -> Any:
+        """
+        Make a unary call and return the response.
+
+        Args:
+            method: The RPC, such as ``KV/Range``.
+            request: The request message.
+            status: The exit status on failure.
+            says: The error message template; ``{}`` is replaced by the reason.
+
+        Raises:
+            CommandError: The call failed, or the request is too large.
+        """
+        channel = await self.channel()
+        size, most = request.ByteSize(), self.settings["max-request-bytes"] or REQUEST_BYTES_MAX
+        if size > most:
+            raise CommandError(
+                says.format(
+                    "rpc error: code = ResourceExhausted desc = trying to send message larger than max "
+                    f"({size} vs. {most})"
+                ),
+                status,
+            )
+        try:
+            return await channel.call(f"{SERVICES}{method}", request, self.settings["command-timeout"])
+        except EtcdError as error:
+            raise self.failed(error, status, says) from error
+
+    async def stream(
+        self,
+        method: str,
+        request: Any,
+        received: Callable[[Any], None],
+        seconds: float | None = None,
+        status: int = ERROR,
+    ) -> None:
+        """
+        Make a server-streaming call and wait for it to end.
+
+        Args:
+            method: The RPC, such as ``Maintenance/Snapshot``.
+            request: The request message.
+            received: Called with each response.
+            seconds: The timeout for the whole call, or ``None`` for no limit.
+            status: The exit status on failure.
+
+        Raises:
+            CommandError: The call failed or timed out.
+        """
+        call = (await self.channel()).open(f"{SERVICES}{method}", received)
+        call.send(request)
+        if seconds is not None:
+            call.ended.addTimeout(seconds, self.outside.reactor, _raise_timeout)
+        try:
+            await call.ended
+        except EtcdError as error:
+            raise self.failed(error, status) from error
+
+    async def pause(self, seconds: float) -> None:
+        """Sleep without blocking the reactor."""
+        from twisted.internet.task import deferLater
+
+        await deferLater(self.outside.reactor, seconds)
+
+    def failed(self, error: EtcdError, status: int = ERROR, says: str = "{}") -> CommandError:
+        """Convert an RPC error to a `CommandError` with exit ``status`` and message template ``says``."""
+        if isinstance(error, AuthFailedError | NoPasswordUserError):
+            status = BAD_CONNECTION
+        return CommandError(says.format(self.explained(error)), status)
+
+    def explained(self, error: EtcdError) -> str:
+        """Return ``etcdctl``'s message for an RPC error; log the cause if that is a generic timeout."""
+        if error.code is Code.DEADLINE_EXCEEDED or isinstance(error, UnsentError):
+            self.log(log_line("warn", "request to the cluster failed", str(error), "error"))
+            return TIMEOUT_MESSAGE
+        return error.message
+
+
+def _raise_timeout(result: object, seconds: float) -> None:
+    raise EtcdError.told(Code.DEADLINE_EXCEEDED, TIMEOUT_MESSAGE)

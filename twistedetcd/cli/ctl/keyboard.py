@@ -1,0 +1,48 @@
+"""Password prompts."""
+
+from __future__ import annotations
+
+import sys
+
+from twistedetcd.cli.ctl.display import Output
+from twistedetcd.cli.ctl.errors import bad_arguments
+
+
+def ask_password(prompt: str, output: Output) -> str:
+    """Prompt for a password: without echo on a terminal, otherwise by reading a line from stdin."""
+    if sys.stdin.isatty():
+        from getpass import getpass
+
+        return getpass(prompt)
+    output.write(prompt)
+    password = sys.stdin.readline().rstrip("\r\n")
+    output.write("\n")
+    return password
+
+
+def user_and_password(user: str, password: str, prompt: str, output: Output) -> tuple[str, str]:
+    """Return the credentials, taking a missing password from ``NAME:PASSWORD`` or else from a prompt."""
+    if not user or password:
+        return user, password
+    name, colon, password = user.partition(":")
+    return name, password if colon else ask_password(prompt, output)
+
+
+def new_password(name: str, output: Output) -> str:
+    """
+    Prompt for a user's new password and its confirmation.
+
+    Raises:
+        CommandError: The password is empty, or the two entries differ.
+    """
+    password = ask_password(f"Password of {name}: ", output)
+    if not password:
+        raise bad_arguments("empty password")
+    if password != ask_password(f"Type password of {name} again for confirmation: ", output):
+        raise bad_arguments("given passwords are different")
+    return password
+
+
+def first_word() -> str:
+    """Read a line from stdin and return its first word."""
+    return next(iter(sys.stdin.readline().split()), "")

@@ -1,0 +1,286 @@
+"""The key-value commands: ``get``, ``put``, ``del`` and ``compaction``."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from twistedetcd.cli.ctl.commands import Command
+from twistedetcd.cli.ctl.display import Display
+from twistedetcd.cli.ctl.errors import BAD_FEATURE, CommandError, bad_arguments
+from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.flags import INT, SWITCH, TEXT, Flag
+from twistedetcd.cli.numbers import parse_int, quoted
+from twistedetcd.client.txn import prefix, range_of
+from twistedetcd.pb.rpc_pb2 import (
+    CompactionRequest,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    RangeResponse,
+)
+
+DELAY_SECONDS = 2.0
+NO_VALUE = "put command needs 1 argument and input from stdin or 2 arguments"
+_TARGETS = {
+    "": RangeRequest.KEY,
+    "CREATE": RangeRequest.CREATE,
+    "KEY": RangeRequest.KEY,
+    "MODIFY": RangeRequest.MOD,
+    "VALUE": RangeRequest.VALUE,
+    "VERSION": RangeRequest.VERSION,
+}
+_ORDERS = {"": RangeRequest.NONE, "ASCEND": RangeRequest.ASCEND, "DESCEND": RangeRequest.DESCEND}
+_EXCLUSIVE = "`--{}` and `--{}` cannot be set at the same time, choose one"
+
+
+def is_serializable(consistency: str) -> bool:
+    """
+    Return whether a ``--consistency`` value selects a serializable read.
+
+    Raises:
+        CommandError: The value is neither ``l`` nor ``s``.
+    """
+    if consistency not in ("l", "s"):
+        raise CommandError(f"unknown consistency flag {quoted(consistency)}", BAD_FEATURE)
+    return consistency == "s"
+
+
+def _range(words: Sequence[str], flags: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the key range selected by the arguments, ``--prefix`` and ``--from-key``."""
+    key = os.fsencode(words[0])
+    if len(words) > 1:
+        if flags["prefix"] or flags["from-key"]:
+            raise bad_arguments(
+                "too many arguments, only accept one argument when `--prefix` or `--from-key` is set"
+            )
+        return {"key": key, "range_end": os.fsencode(words[1])}
+    if flags["prefix"]:
+        return range_of(*prefix(key))
+    return range_of(key or b"\0", b"") if flags["from-key"] else {"key": key}
+
+
+def get_request(words: Sequence[str], flags: Mapping[str, Any]) -> RangeRequest:
+    """
+    Build a range request from the arguments and flags of ``get``.
+
+    Raises:
+        CommandError: The arguments or flags are invalid or conflict.
+    """
+    if not words:
+        raise bad_arguments("get command needs one argument as key and an optional argument as range_end")
+    for one, other in (("prefix", "from-key"), ("keys-only", "count-only")):
+        if flags[one] and flags[other]:
+            raise bad_arguments(_EXCLUSIVE.format(one, other))
+    serializable = is_serializable(flags["consistency"])
+    keys = _range(words, flags)
+    order, target = flags["order"].upper(), flags["sort-by"].upper()
+    if order not in _ORDERS:
+        raise CommandError(f"bad sort order {flags['order']}", BAD_FEATURE)
+    if target not in _TARGETS:
+        raise CommandError(f"bad sort target {flags['sort-by']}", BAD_FEATURE)
+    revisions: dict[str, Any] = {}
+    for kind, name in (("Create", "create"), ("Mod", "mod")):
+        least, most = flags[f"min-{name}-rev"], flags[f"max-{name}-rev"]
+        if least > most > 0:
+            reason = f"getMin{kind}Rev(={least}) > getMax{kind}Rev(={most})"
+            raise CommandError(reason, BAD_FEATURE)
+        revisions |= {f"min_{name}_revision": max(least, 0), f"max_{name}_revision": max(most, 0)}
+    if _TARGETS[target] == RangeRequest.KEY and _ORDERS[order] == RangeRequest.ASCEND:
+        order = ""  # already the default order; an explicit sort makes the member read the whole range
+    return RangeRequest(
+        **keys,
+        **revisions,
+        limit=flags["limit"],
+        revision=max(flags["rev"], 0),
+        sort_order=_ORDERS[order],
+        sort_target=_TARGETS[target],
+        serializable=serializable,
+        keys_only=flags["keys-only"],
+        count_only=flags["count-only"],
+    )
+
+
+async def _get(ctl: Invocation) -> None:
+    request = get_request(ctl.words, ctl.flags)
+    if ctl.flags["stream"]:
+        answer = RangeResponse()
+        await ctl.stream(
+            "KV/RangeStream",
+            request,
+            lambda piece: answer.MergeFrom(piece.range_response),
+            ctl.settings["command-timeout"],
+        )
+    else:
+        answer = await ctl.call("KV/Range", request)
+    form, value_only = ctl.display.form, ctl.flags["print-value-only"]
+    if ctl.flags["count-only"] and form != "fields":
+        raise bad_arguments("--count-only is only for `--write-out=fields`")
+    if value_only and form != "simple":
+        raise bad_arguments("print-value-only is only for `--write-out=simple`")
+    ctl.display.show(answer, ctl.display.records(answer.kvs, value_only))
+
+
+def put_request(words: Sequence[str], flags: Mapping[str, Any]) -> PutRequest:
+    """
+    Build a request from the arguments and flags of ``put``, reading a missing value from stdin.
+
+    Raises:
+        CommandError: The arguments or flags are invalid, or no value was supplied.
+    """
+    if not words:
+        raise bad_arguments(NO_VALUE)
+    value = b""
+    if flags["ignore-value"]:
+        if len(words) > 1:
+            raise bad_arguments("put command needs only 1 argument when 'ignore-value' is set")
+    elif len(words) > 1:
+        value = os.fsencode(words[1])
+    else:
+        value = sys.stdin.buffer.read()
+        if not value:
+            raise bad_arguments(NO_VALUE)
+    try:
+        lease = parse_int(flags["lease"], 16)
+    except ValueError as error:
+        raise bad_arguments(f"bad lease ID ({error}), expecting ID in Hex") from error
+    return PutRequest(
+        key=os.fsencode(words[0]),
+        value=value,
+        lease=lease,
+        prev_kv=flags["prev-kv"],
+        ignore_value=flags["ignore-value"],
+        ignore_lease=flags["ignore-lease"],
+    )
+
+
+async def _put(ctl: Invocation) -> None:
+    answer = await ctl.call("KV/Put", put_request(ctl.words, ctl.flags))
+    ctl.display.show(answer, put_lines(answer, ctl.display))
+
+
+def put_lines(answer: Any, display: Display) -> Iterator[str]:
+    """Yield the ``simple`` output for a put response."""
+    yield "OK"
+    if answer.HasField("prev_kv"):
+        yield from display.records([answer.prev_kv])
+
+
+def delete_request(words: Sequence[str], flags: Mapping[str, Any]) -> DeleteRangeRequest:
+    """
+    Build a delete request from the arguments and flags of ``del``.
+
+    Raises:
+        CommandError: The arguments or flags are invalid or conflict.
+    """
+    if not 1 <= len(words) <= 2:
+        raise bad_arguments("del command needs one argument as key and an optional argument as range_end")
+    if flags["prefix"] and flags["from-key"]:
+        raise bad_arguments(_EXCLUSIVE.format("prefix", "from-key"))
+    return DeleteRangeRequest(**_range(words, flags), prev_kv=flags["prev-kv"])
+
+
+async def _delete(ctl: Invocation) -> None:
+    request = delete_request(ctl.words, ctl.flags)
+    if len(ctl.words) > 1 and not ctl.flags["range"]:
+        first, end = map(quoted, ctl.words)
+        ctl.errors.lines(
+            [
+                f"Warning: Keys between {first} and {end} will be deleted. Please interrupt the command "
+                "within next 2 seconds to cancel. You can provide `--range` flag to avoid the delay."
+            ]
+        )
+        await ctl.pause(DELAY_SECONDS)
+    answer = await ctl.call("KV/DeleteRange", request)
+    ctl.display.show(answer, delete_lines(answer, ctl.display))
+
+
+def delete_lines(answer: Any, display: Display) -> Iterator[str]:
+    """Yield the ``simple`` output for a delete response."""
+    yield str(answer.deleted)
+    yield from display.records(answer.prev_kvs)
+
+
+async def _compact(ctl: Invocation) -> None:
+    if len(ctl.words) != 1:
+        raise bad_arguments("compaction command needs 1 argument")
+    try:
+        revision = parse_int(ctl.words[0])
+    except ValueError as error:
+        raise CommandError(str(error)) from error
+    await ctl.call("KV/Compact", CompactionRequest(revision=revision, physical=ctl.flags["physical"]))
+    ctl.output.lines([f"compacted revision {revision}"])
+
+
+CONSISTENCY = Flag("consistency", TEXT, "l", "Read mode: l (linearizable) or s (serializable, may be stale)")
+GET_FLAGS = (
+    CONSISTENCY,
+    Flag("count-only", SWITCH, "false", "Count the matching keys; requires --write-out=fields"),
+    Flag("from-key", SWITCH, "false", "Read <key> and every key that sorts after it"),
+    Flag("keys-only", SWITCH, "false", "Print keys without their values"),
+    Flag("limit", INT, "0", "Return at most this many keys; 0 means no limit"),
+    Flag("max-create-rev", INT, "0", "Skip keys created after this revision"),
+    Flag("max-mod-rev", INT, "0", "Skip keys last modified after this revision"),
+    Flag("min-create-rev", INT, "0", "Skip keys created before this revision"),
+    Flag("min-mod-rev", INT, "0", "Skip keys last modified before this revision"),
+    Flag("order", TEXT, "", "Sort direction: ASCEND (the default) or DESCEND"),
+    Flag("prefix", SWITCH, "false", "Read every key that starts with <key>"),
+    Flag("print-value-only", SWITCH, "false", "Print values without their keys; requires --write-out=simple"),
+    Flag("rev", INT, "0", "Read the keys as of this revision; 0 means the current one"),
+    Flag("sort-by", TEXT, "", "Field to sort on: KEY (the default), VALUE, VERSION, CREATE or MODIFY"),
+    Flag("stream", SWITCH, "false", "Fetch a large range in chunks instead of one response", is_later=True),
+)
+PUT_FLAGS = (
+    Flag("ignore-lease", SWITCH, "false", "Leave the existing key's lease unchanged"),
+    Flag("ignore-value", SWITCH, "false", "Leave the existing key's value unchanged"),
+    Flag("lease", TEXT, "0", "Expire the key with the lease that has this hexadecimal ID"),
+    Flag("prev-kv", SWITCH, "false", "Also print the key and the value that was replaced"),
+)
+DELETE_FLAGS = (
+    Flag("from-key", SWITCH, "false", "Delete <key> and every key that sorts after it"),
+    Flag("prefix", SWITCH, "false", "Delete every key that starts with <key>"),
+    Flag("prev-kv", SWITCH, "false", "Also print the keys and values that were deleted"),
+    Flag("range", SWITCH, "false", "Delete up to [range-end] without the two-second warning"),
+)
+_RANGE_HELP = "With [range-end], selects the keys from <key> up to, but not including, [range-end]."
+COMMANDS = (
+    Command(
+        "get",
+        "<key> [range-end]",
+        "Read one key, a prefix or a key range",
+        _get,
+        GET_FLAGS,
+        _RANGE_HELP,
+        example="get jobs/ --prefix --limit=10",
+    ),
+    Command(
+        "put",
+        "<key> [value]",
+        "Create a key or replace its value",
+        _put,
+        PUT_FLAGS,
+        "If [value] is omitted, it is read from standard input.\n"
+        "Put -- before a key or value that starts with a hyphen:\n"
+        "  {program} put -- -key -value",
+        example='put greeting "hello world"',
+    ),
+    Command(
+        "del",
+        "<key> [range-end]",
+        "Delete one key, a prefix or a key range",
+        _delete,
+        DELETE_FLAGS,
+        _RANGE_HELP,
+        example="del jobs/ --prefix",
+    ),
+    Command(
+        "compaction",
+        "<revision>",
+        "Discard the key history older than a revision",
+        _compact,
+        (Flag("physical", SWITCH, "false", "Return only once the history is deleted from the database"),),
+        example="compaction 1200 --physical",
+    ),
+)

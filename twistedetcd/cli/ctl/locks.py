@@ -1,0 +1,120 @@
+"""The ``lock`` and ``elect`` commands, which hold a lock or leadership while the program runs."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from twistedetcd.cli.ctl.commands import Command
+from twistedetcd.cli.ctl.display import text
+from twistedetcd.cli.ctl.errors import CommandError, bad_arguments
+from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.flags import INT, SWITCH, Flag
+from twistedetcd.client.client import EtcdClient
+from twistedetcd.client.queue import turn
+from twistedetcd.client.txn import prefix, range_of
+from twistedetcd.errors import SessionExpiredError
+from twistedetcd.pb.rpc_pb2 import RangeRequest, RangeResponse
+
+ELECTION_TTL_SECONDS = 60
+
+
+async def _hold(
+    ctl: Invocation, name: str, value: str, ttl_seconds: int, command: Sequence[str] = ()
+) -> None:
+    """
+    Acquire a lock or leadership, and hold it until interrupted or until ``command`` exits.
+
+    Args:
+        ctl: The command's context.
+        name: The lock or election name.
+        value: The value stored in the ownership key.
+        ttl_seconds: The lease TTL, after which ownership is released if this process dies.
+        command: An optional subprocess to run while holding the lock.
+
+    Raises:
+        CommandError: The lease expired, the wait was interrupted, or the subprocess failed.
+    """
+    client = EtcdClient(await ctl.channel(), ctl.outside.reactor)
+    interrupted = ctl.outside.interrupted()
+    async with await client.lease(ttl_seconds) as lease:
+        waiting = Deferred.fromCoroutine(turn(client, os.fsencode(name), os.fsencode(value), lease))
+        interrupted.addCallback(lambda _: waiting.cancel())
+        try:
+            place = await lease.during(waiting)
+            held = await ctl.call("KV/Range", RangeRequest(key=place.key))
+            if command:
+                revision = str(held.header.revision)
+                environ = {"ETCD_LOCK_KEY": text(place.key), "ETCD_LOCK_REV": revision, **ctl.environ}
+                status = await ctl.outside.run(command, environ)
+                if status:
+                    raise CommandError(f"exit status {status}", status)
+                return
+            ctl.display.show(held, ctl.display.records(held.kvs))
+            await lease.during(interrupted)
+        except SessionExpiredError as error:
+            raise CommandError("session expired") from error
+        except CancelledError as error:
+            raise CommandError("context canceled") from error
+
+
+async def _lock(ctl: Invocation) -> None:
+    if not ctl.words:
+        raise bad_arguments("lock takes a lock name argument and an optional command to execute")
+    name, *command = ctl.words
+    await _hold(ctl, name, "", ctl.flags["ttl"], command)
+
+
+async def _elect(ctl: Invocation) -> None:
+    if not 1 <= len(ctl.words) <= 2:
+        raise bad_arguments("elect takes one election name argument and an optional proposal argument")
+    name, *proposal = ctl.words
+    if not proposal:
+        if not ctl.flags["listen"]:
+            raise bad_arguments("no proposal argument but -l not set")
+        await _observe(ctl, os.fsencode(name))
+    elif ctl.flags["listen"]:
+        raise bad_arguments("proposal given but -l is set")
+    else:
+        await _hold(ctl, name, proposal[0], ELECTION_TTL_SECONDS)
+
+
+async def _observe(ctl: Invocation, name: bytes) -> None:
+    """Print each new election leader and proclaimed value until the program is terminated."""
+    keys = range_of(*prefix(name + b"/"))
+    first = RangeRequest(**keys, limit=1, sort_target=RangeRequest.CREATE, sort_order=RangeRequest.ASCEND)
+    client = EtcdClient(await ctl.channel(), ctl.outside.reactor)
+    known = None
+    while True:
+        found = await ctl.call("KV/Range", first)
+        if found.kvs and found.kvs[0] != known:
+            known = found.kvs[0]
+            ctl.display.show(RangeResponse(header=found.header, kvs=[known]), ctl.display.records([known]))
+        watch = client.watch(keys["key"], keys["range_end"], revision=found.header.revision + 1)
+        await watch.next()
+        watch.cancel()
+
+
+COMMANDS = (
+    Command(
+        "lock",
+        "<name> [-- program [argument ...]]",
+        "Wait for a distributed lock and hold it",
+        _lock,
+        (Flag("ttl", INT, "10", "Seconds until the lock is released if this process dies"),),
+        "Holds the lock until interrupted or, if a program is given, until that program exits.\n"
+        "The program receives the environment variables ETCD_LOCK_KEY and ETCD_LOCK_REV.",
+        example="lock migration -- ./migrate.sh --all",
+    ),
+    Command(
+        "elect",
+        "<name> [value]",
+        "Campaign in an application's election, or follow its leader",
+        _elect,
+        (Flag("listen", SWITCH, "false", "Print each new leader instead of campaigning", "l"),),
+        "A candidate publishes [value] once elected, and stays leader until interrupted.",
+        example="elect scheduler host-1",
+    ),
+)

@@ -1,0 +1,111 @@
+"""The console script ``twistedetcdctl``."""
+
+from __future__ import annotations
+
+import gc
+import os
+import signal
+import sys
+from collections.abc import Mapping, Sequence
+from typing import BinaryIO
+
+from twistedetcd.cli.ctl.commands import PROGRAM, find
+from twistedetcd.cli.ctl.display import Output
+from twistedetcd.cli.ctl.errors import ERROR, CommandError
+from twistedetcd.cli.ctl.invocation import Invocation, Outside
+from twistedetcd.cli.ctl.process import Process
+from twistedetcd.cli.ctl.usage import usage
+from twistedetcd.cli.flags import MisuseError, parse_flags
+from twistedetcd.errors import EtcdError
+
+GC_THRESHOLD = 100_000
+"""Garbage collector threshold, high enough that imports (which leave no garbage) trigger no collection."""
+
+
+def main() -> None:
+    """Run the command in ``sys.argv`` and exit the process."""
+    if hasattr(gc, "set_threshold"):  # missing on PyPy
+        gc.set_threshold(GC_THRESHOLD)
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    program = os.path.basename(sys.argv[0])
+    output, errors = Output(_stream(1)), Output(_stream(2))
+    try:
+        status = run(sys.argv[1:], program, os.environ, output, errors, Process())
+    except BrokenPipeError:
+        # The reader closed the pipe, as `| head` does: die from SIGPIPE like other Unix programs.
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+        os.kill(os.getpid(), signal.SIGPIPE)
+        raise
+    # Output is already flushed.  Interpreter shutdown would take a fifth of most commands' run time.
+    os._exit(status)
+
+
+def _stream(number: int) -> BinaryIO:
+    """
+    Open a standard file descriptor for buffered writing, or the null device if it is closed.
+
+    Python's own streams can silently make partial writes when PYTHONUNBUFFERED is set.
+    """
+    try:
+        return open(number, "wb", closefd=False)
+    except OSError:
+        return open(os.devnull, "wb")
+
+
+def run(
+    line: Sequence[str],
+    program: str,
+    environ: Mapping[str, str],
+    output: Output,
+    errors: Output,
+    outside: Outside,
+) -> int:
+    """
+    Parse and execute a command line.
+
+    Args:
+        line: The arguments after the program name.
+        program: The name that the program was invoked by.
+        environ: The process environment.
+        output: The stream for results.
+        errors: The stream for errors and log lines.
+        outside: Access to the reactor, network, signals and subprocesses.
+
+    Returns:
+        The exit status.
+    """
+    try:
+        found = find(line)
+    except CommandError as error:
+        return _refuse(str(error).replace(PROGRAM, program), error.status, errors)
+    try:
+        words, given = parse_flags(found.rest, found.flags)
+        command = found.command
+        if given.get("help") or command.run is None:
+            output.write(f"{usage(found, program, is_help='help' in given)}\n")
+            return 0
+        flags = {flag.name: given.get(flag.name, flag.initial) for flag in (*command.flags, *found.inherited)}
+        invocation = Invocation(found.rest, words, flags, given, program, environ, outside, output, errors)
+        try:
+            coroutine = command.run(invocation)
+            if coroutine is not None:
+                outside.wait(coroutine)
+        except EtcdError as error:
+            raise invocation.failed(error) from error
+    except MisuseError as error:
+        output.write(f"{usage(found, program, is_help=False)}\n")
+        return _refuse(f"{error}\n", ERROR, errors)
+    except CommandError as error:
+        return _refuse(str(error), error.status, errors)
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        place = f"{error.filename}: " if error.filename else ""
+        return _refuse(f"{place}{error.strerror or error}", ERROR, errors)
+    return 0
+
+
+def _refuse(reason: str, status: int, errors: Output) -> int:
+    if reason:
+        errors.lines([f"Error: {reason}"])
+    return status

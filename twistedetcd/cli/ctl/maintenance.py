@@ -1,0 +1,160 @@
+"""The maintenance commands: ``alarm``, ``downgrade`` and ``snapshot``."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from typing import Any
+
+from twistedetcd.cli.ctl.commands import Command
+from twistedetcd.cli.ctl.errors import INTERRUPTED, CommandError, bad_arguments
+from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.progress import ALMOST, progress
+from twistedetcd.files.local import LocalFiles
+from twistedetcd.pb.rpc_pb2 import (
+    AlarmRequest,
+    AlarmResponse,
+    AlarmType,
+    DowngradeRequest,
+    SnapshotRequest,
+    SnapshotResponse,
+)
+
+_ACTIONS = {
+    "validate": DowngradeRequest.VALIDATE,
+    "enable": DowngradeRequest.ENABLE,
+    "cancel": DowngradeRequest.CANCEL,
+}
+_PAGE_BYTES, _DIGEST_BYTES = 512, 32
+"""A snapshot consists of whole pages followed by their SHA-256 digest."""
+
+
+def _alarm_lines(alarms: Iterable[Any]) -> Iterator[str]:
+    for alarm in alarms:
+        yield f"memberID:{alarm.memberID} alarm:{AlarmType.Name(alarm.alarm)} "
+
+
+async def _alarms(ctl: Invocation) -> None:
+    if ctl.words:
+        raise bad_arguments("alarm list command accepts no arguments")
+    answer = await ctl.call("Maintenance/Alarm", AlarmRequest())
+    ctl.display.show(answer, _alarm_lines(answer.alarms))
+
+
+async def _disarm(ctl: Invocation) -> None:
+    if ctl.words:
+        raise bad_arguments("alarm disarm command accepts no arguments")
+    found = await ctl.call("Maintenance/Alarm", AlarmRequest())
+    disarmed = AlarmResponse()
+    for alarm in found.alarms:
+        request = AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=alarm.memberID, alarm=alarm.alarm)
+        answer = await ctl.call("Maintenance/Alarm", request)
+        disarmed.alarms.extend(answer.alarms)
+    ctl.display.show(disarmed, _alarm_lines(disarmed.alarms))
+
+
+def _downgrade(action: str) -> Callable[[Invocation], Coroutine[Any, Any, None]]:
+    async def run(ctl: Invocation) -> None:
+        version = ""
+        if action != "cancel":
+            if not ctl.words:
+                raise bad_arguments("TARGET_VERSION not provided")
+            if len(ctl.words) > 1:
+                raise bad_arguments("too many arguments")
+            [version] = ctl.words
+            if not version:
+                raise bad_arguments("target version not provided")
+        request = DowngradeRequest(action=_ACTIONS[action], version=version)
+        answer = await ctl.call("Maintenance/Downgrade", request)
+        ctl.display.show(answer, f"Downgrade {action} success, cluster version {answer.version}")
+
+    return run
+
+
+async def _save(ctl: Invocation) -> None:
+    if len(ctl.words) != 1:
+        raise bad_arguments("snapshot save expects one argument <filename>")
+    [path] = ctl.words
+    endpoints = await ctl.endpoints()
+    if len(endpoints) != 1:
+        chosen = f"not multiple [{' '.join(endpoints)}]"
+        raise CommandError(f"snapshot must be requested to one selected node, {chosen}", INTERRUPTED)
+    partial = f"{path}.part"
+    try:
+        file = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    except OSError as error:
+        reason = f"open {partial}: {(error.strerror or '').lower()}"
+        raise CommandError(f"could not open {partial} ({reason})", INTERRUPTED) from error
+    try:
+        with os.fdopen(file, "wb") as target:
+            version = await _receive(ctl, target)
+        os.rename(partial, path)
+    except BaseException as error:
+        if isinstance(error, OSError):
+            error.filename = error.filename or partial  # write errors such as ENOSPC name no file
+        os.unlink(partial)
+        raise
+    LocalFiles().sync_directory(os.path.dirname(os.path.abspath(path)))  # make the rename durable
+    ctl.output.lines([f"Snapshot saved at {path}", *([f"Server version {version}"] if version else [])])
+
+
+async def _receive(ctl: Invocation, target: Any) -> str:
+    """Download a snapshot into a file, fsync it, and return the member's storage version."""
+    version = ""
+    size = 0
+    report = progress()
+
+    def received(piece: SnapshotResponse) -> None:
+        nonlocal version, size
+        version = version or piece.version
+        target.write(piece.blob)
+        size += len(piece.blob)
+        report(min(size / (size + piece.remaining_bytes or 1), ALMOST))
+
+    # As in etcdctl, the download has no timeout unless --command-timeout is set explicitly.
+    seconds = ctl.settings["command-timeout"] if "command-timeout" in ctl.typed else None
+    await ctl.stream("Maintenance/Snapshot", SnapshotRequest(), received, seconds, INTERRUPTED)
+    if size % _PAGE_BYTES != _DIGEST_BYTES:
+        raise CommandError(f"sha256 checksum not found [bytes: {size}]", INTERRUPTED)
+    target.flush()
+    os.fsync(target.fileno())
+    report(1.0)
+    return version
+
+
+COMMANDS = (
+    Command("alarm", "<subcommand>", "Show or clear NOSPACE and CORRUPT alarms"),
+    Command("alarm disarm", "", "Clear every active alarm", _disarm, example="alarm disarm"),
+    Command("alarm list", "", "Show each active alarm and its member", _alarms, example="alarm list"),
+    Command("downgrade", "<subcommand>", "Prepare the cluster to run the previous version"),
+    Command(
+        "downgrade validate",
+        "<version>",
+        "Test whether the cluster can be downgraded to a version",
+        _downgrade("validate"),
+        example="downgrade validate 3.5",
+    ),
+    Command(
+        "downgrade enable",
+        "<version>",
+        "Lower the cluster version so that members can be rolled back",
+        _downgrade("enable"),
+        example="downgrade enable 3.5",
+    ),
+    Command(
+        "downgrade cancel",
+        "",
+        "Abort a downgrade in progress",
+        _downgrade("cancel"),
+        example="downgrade cancel",
+    ),
+    Command("snapshot", "<subcommand>", "Back up the database"),
+    Command(
+        "snapshot save",
+        "<file>",
+        "Download a backup of one member's database",
+        _save,
+        description="Specify exactly one endpoint. The file appears only when the download is complete.",
+        example="snapshot save backup.db --endpoints=10.0.0.1:2379",
+    ),
+)

@@ -1,0 +1,193 @@
+"""The membership commands: ``member`` and ``move-leader``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from twistedetcd.cli.ctl.commands import Command
+from twistedetcd.cli.ctl.display import Rows
+from twistedetcd.cli.ctl.errors import CommandError, bad_arguments
+from twistedetcd.cli.ctl.fields import boolean
+from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.ctl.keys import CONSISTENCY, is_serializable
+from twistedetcd.cli.flags import SWITCH, TEXT, Flag
+from twistedetcd.cli.numbers import UINT64, parse_int, quoted
+from twistedetcd.pb.rpc_pb2 import (
+    MemberAddRequest,
+    MemberListRequest,
+    MemberPromoteRequest,
+    MemberRemoveRequest,
+    MemberUpdateRequest,
+    MoveLeaderRequest,
+    StatusRequest,
+)
+
+_HEADS = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner")
+
+
+async def _list(ctl: Invocation) -> None:
+    request = MemberListRequest(linearizable=not is_serializable(ctl.flags["consistency"]))
+    answer = await ctl.call("Cluster/MemberList", request)
+    rows = [
+        (
+            f"{member.ID:x}",
+            "started" if member.name else "unstarted",
+            member.name,
+            ",".join(member.peerURLs),
+            ",".join(member.clientURLs),
+            boolean(member.isLearner),
+        )
+        for member in answer.members
+    ]
+    ctl.display.show(answer, Rows(_HEADS, rows))
+
+
+def _member(words: Sequence[str]) -> int:
+    if len(words) != 1:
+        raise bad_arguments("member ID is not provided")
+    try:
+        return parse_int(words[0], 16, UINT64)
+    except ValueError as error:
+        raise bad_arguments(f"bad member ID arg ({error}), expecting ID in Hex") from error
+
+
+def _peer_urls(text: str) -> list[str]:
+    """
+    Validate and split the value of ``--peer-urls``.
+
+    Raises:
+        CommandError: The value is empty or contains an invalid URL.
+    """
+    if not text:
+        raise bad_arguments("member peer urls not provided")
+    from twistedetcd.config.kinds import parse_urls
+
+    try:
+        parse_urls(text)
+    except ValueError as error:
+        raise CommandError(str(error)) from error
+    return text.split(",")
+
+
+async def _add(ctl: Invocation) -> None:
+    if not ctl.words:
+        raise bad_arguments("member name not provided")
+    if len(ctl.words) > 1:
+        urls = (word for word in ctl.words if word.lower().startswith("http"))
+        hints = (f", did you mean --peer-urls={url}" for url in urls)
+        raise bad_arguments(f"too many arguments{''.join(hints)}")
+    [name] = ctl.words
+    text = ctl.flags["peer-urls"]
+    request = MemberAddRequest(peerURLs=_peer_urls(text), isLearner=ctl.flags["learner"])
+    answer = await ctl.call("Cluster/MemberAdd", request)
+    added = answer.member
+    cluster = ",".join(
+        f"{name if member.ID == added.ID else member.name}={url}"
+        for member in answer.members
+        for url in member.peerURLs
+    )
+    kind = " as learner" if added.isLearner else ""
+    ctl.display.show(
+        answer,
+        [
+            f"Member {added.ID:16x} added{kind} to cluster {answer.header.cluster_id:16x}",
+            "",
+            f"ETCD_NAME={quoted(name)}",
+            f"ETCD_INITIAL_CLUSTER={quoted(cluster)}",
+            f"ETCD_INITIAL_ADVERTISE_PEER_URLS={quoted(text)}",
+            'ETCD_INITIAL_CLUSTER_STATE="existing"',
+        ],
+    )
+
+
+async def _remove(ctl: Invocation) -> None:
+    member = _member(ctl.words)
+    answer = await ctl.call("Cluster/MemberRemove", MemberRemoveRequest(ID=member))
+    ctl.display.show(answer, f"Member {member:16x} removed from cluster {answer.header.cluster_id:16x}")
+
+
+async def _update(ctl: Invocation) -> None:
+    member = _member(ctl.words)
+    request = MemberUpdateRequest(ID=member, peerURLs=_peer_urls(ctl.flags["peer-urls"]))
+    answer = await ctl.call("Cluster/MemberUpdate", request)
+    ctl.display.show(answer, f"Member {member:16x} updated in cluster {answer.header.cluster_id:16x}")
+
+
+async def _promote(ctl: Invocation) -> None:
+    member = _member(ctl.words)
+    answer = await ctl.call("Cluster/MemberPromote", MemberPromoteRequest(ID=member))
+    ctl.display.show(answer, f"Member {member:16x} promoted in cluster {answer.header.cluster_id:16x}")
+
+
+async def _move_leader(ctl: Invocation) -> None:
+    if len(ctl.words) != 1:
+        raise bad_arguments("move-leader command needs 1 argument")
+    try:
+        target = parse_int(ctl.words[0], 16, UINT64)
+    except ValueError as error:
+        raise bad_arguments(str(error)) from error
+    endpoints = await ctl.endpoints()
+    seconds = ctl.settings["command-timeout"]
+    for endpoint in endpoints:
+        channel = ctl.outside.connect(ctl.settings, [endpoint])
+        status = await channel.call("/etcdserverpb.Maintenance/Status", StatusRequest(), seconds)
+        if status.header.member_id != status.leader:
+            continue
+        request = MoveLeaderRequest(targetID=target)
+        answer = await channel.call("/etcdserverpb.Maintenance/MoveLeader", request, seconds)
+        ctl.display.show(answer, f"Leadership transferred from {status.leader:x} to {target:x}")
+        return
+    raise bad_arguments(f"no leader endpoint given at [{' '.join(endpoints)}]")
+
+
+_PEER_URLS = Flag("peer-urls", TEXT, "", "URLs at which peers reach the member, separated by commas")
+COMMANDS = (
+    Command("member", "<subcommand>", "Show or change the cluster membership"),
+    Command(
+        "member add",
+        "<name>",
+        "Register a new member and print the settings to start it with",
+        _add,
+        (Flag("learner", SWITCH, "false", "Add the member as a non-voting learner"), _PEER_URLS),
+        example="member add m4 --peer-urls=http://10.0.0.4:2380 --learner",
+    ),
+    Command(
+        "member remove",
+        "<member-id>",
+        "Take a member out of the cluster permanently",
+        _remove,
+        example="member remove 3b7f52c8d90e41a6",
+    ),
+    Command(
+        "member update",
+        "<member-id>",
+        "Change a member's peer URLs",
+        _update,
+        (_PEER_URLS,),
+        example="member update 3b7f52c8d90e41a6 --peer-urls=http://10.0.0.5:2380",
+    ),
+    Command(
+        "member list",
+        "",
+        "Show each member's ID, name and URLs",
+        _list,
+        (CONSISTENCY,),
+        "Prints one line per member: ID, status, name, peer URLs, client URLs, and whether it is a learner.",
+        example="member list --write-out=table",
+    ),
+    Command(
+        "member promote",
+        "<member-id>",
+        "Turn a learner that has caught up into a voting member",
+        _promote,
+        example="member promote 3b7f52c8d90e41a6",
+    ),
+    Command(
+        "move-leader",
+        "<member-id>",
+        "Make the given member the Raft leader",
+        _move_leader,
+        description="--endpoints must include the current leader.",
+        example="move-leader 3b7f52c8d90e41a6",
+    ),
+)

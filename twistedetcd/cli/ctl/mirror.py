@@ -1,0 +1,138 @@
+"""The ``make-mirror`` command: continuous replication of keys to another cluster."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from typing import Any
+
+from twisted.internet.task import LoopingCall
+
+from twistedetcd.cli.ctl.commands import Command
+from twistedetcd.cli.ctl.errors import bad_arguments
+from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.ctl.keyboard import user_and_password
+from twistedetcd.cli.flags import INT, SWITCH, TEXT, UINT, Flag
+from twistedetcd.client.client import EtcdClient
+from twistedetcd.client.txn import delete, prefix, put, range_of
+from twistedetcd.pb.kv_pb2 import Event
+from twistedetcd.pb.rpc_pb2 import RangeRequest, RequestOp
+
+REPORT_SECONDS = 30.0
+PAGE_KEYS = 1000
+
+
+class _Destination:
+    """
+    The cluster that receives the mirrored keys.
+
+    Args:
+        client: A client of the destination cluster.
+        source: The key prefix in the source cluster.
+        target: The key prefix in the destination cluster.
+        operations_max: The maximum number of operations per transaction.
+
+    Attributes:
+        total: The number of changes written so far.
+    """
+
+    def __init__(self, client: EtcdClient, source: bytes, target: bytes, operations_max: int) -> None:
+        self.total = 0
+        self._client = client
+        self._source = source
+        self._target = target
+        self._operations_max = operations_max
+
+    def name(self, key: bytes) -> bytes:
+        """Return the destination key for a source key."""
+        return self._target + key[len(self._source) :]
+
+    async def write(self, changes: Sequence[RequestOp]) -> None:
+        """Write changes to the destination, split into transactions within the operation limit."""
+        for at in range(0, len(changes), self._operations_max):
+            part = changes[at : at + self._operations_max]
+            await self._client.txn([], part)
+            self.total += len(part)
+
+
+async def _mirror(ctl: Invocation) -> None:
+    if len(ctl.words) != 1:
+        raise bad_arguments("make-mirror takes one destination argument")
+    flags, clock = ctl.flags, ctl.outside.reactor
+    if flags["no-dest-prefix"] and flags["dest-prefix"]:
+        raise bad_arguments(
+            "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one"
+        )
+    source = os.fsencode(flags["prefix"])
+    target = b"" if flags["no-dest-prefix"] else os.fsencode(flags["dest-prefix"]) or source
+    there = EtcdClient(ctl.outside.connect(_settings(ctl), ctl.words), clock)
+    here = EtcdClient(await ctl.channel(), clock)
+    destination = _Destination(there, source, target, flags["max-txn-ops"])
+    reporter = LoopingCall(lambda: ctl.output.lines([str(destination.total)]))
+    reporter.clock = clock
+    reporter.start(REPORT_SECONDS, now=False)
+    revision = flags["rev"]
+    if revision <= 1:
+        revision = await _copy(ctl, destination, source) + 1
+    keys = range_of(*prefix(source))
+    changes = []
+    watch = here.watch(keys["key"], keys["range_end"], revision)
+    async for event in watch:
+        key = destination.name(event.kv.key)
+        changes.append(delete(key) if event.type == Event.DELETE else put(key, event.kv.value))
+        if watch.revision == event.kv.mod_revision:  # the last event of this revision
+            await destination.write(changes)
+            changes = []
+
+
+def _settings(ctl: Invocation) -> dict[str, Any]:
+    """Return the connection settings for the destination cluster."""
+    flags = ctl.flags
+    prompt = "Destination Password: "
+    user, password = user_and_password(flags["dest-user"], flags["dest-password"], prompt, ctl.output)
+    return {
+        **ctl.settings,
+        **{name: flags[f"dest-{name}"] for name in ("cert", "key", "cacert", "insecure-transport")},
+        "insecure-skip-tls-verify": False,
+        "auth-jwt-token": "",
+        "user": user,
+        "password": password,
+    }
+
+
+async def _copy(ctl: Invocation, destination: _Destination, source: bytes) -> int:
+    """Copy the keys under the prefix as of a single revision, and return that revision."""
+    keys = range_of(*prefix(source))
+    revision = 0
+    while True:
+        page = await ctl.call("KV/Range", RangeRequest(**keys, limit=PAGE_KEYS, revision=revision))
+        revision = revision or page.header.revision
+        await destination.write([put(destination.name(record.key), record.value) for record in page.kvs])
+        if not page.more:
+            return revision
+        keys["key"] = page.kvs[-1].key + b"\0"
+
+
+COMMANDS = (
+    Command(
+        "make-mirror",
+        "<destination-endpoint>",
+        "Copy keys to another cluster and keep replicating their changes",
+        _mirror,
+        (
+            Flag("dest-cacert", TEXT, "", "PEM file of the CAs trusted for the destination's certificate"),
+            Flag("dest-cert", TEXT, "", "PEM file of the client certificate presented to the destination"),
+            Flag("dest-insecure-transport", SWITCH, "true", "Allow plaintext connections to the destination"),
+            Flag("dest-key", TEXT, "", "PEM file of the private key for --dest-cert"),
+            Flag("dest-password", TEXT, "", "Password for --dest-user; prompted for if missing"),
+            Flag("dest-prefix", TEXT, "", "Replace --prefix with this prefix in the copied keys"),
+            Flag("dest-user", TEXT, "", "Authenticate to the destination as NAME or NAME:PASSWORD"),
+            Flag("max-txn-ops", UINT, "128", "Write at most this many changes per destination transaction"),
+            Flag("no-dest-prefix", SWITCH, "false", "Strip --prefix from the copied keys"),
+            Flag("prefix", TEXT, "", "Copy only the keys that start with this prefix"),
+            Flag("rev", INT, "0", "Skip the initial copy and replay changes from this revision"),
+        ),
+        "Runs until interrupted, and prints the total number of changes written every 30 seconds.",
+        example="make-mirror 10.1.0.1:2379 --prefix=config/",
+    ),
+)

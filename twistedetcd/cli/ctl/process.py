@@ -1,0 +1,122 @@
+"""The runtime of a command: reactor, signals, stdin and subprocesses."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from functools import cached_property
+from threading import Thread
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from twistedetcd.cli.ctl.errors import CommandError
+from twistedetcd.interfaces import IChannel
+
+if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
+
+KILLED = 255
+"""The exit status that ``etcdctl`` reports for a subprocess killed by a signal."""
+T = TypeVar("T")
+
+
+class Process:
+    """The production `twistedetcd.cli.ctl.invocation.Outside`.  Imports are lazy to keep startup fast."""
+
+    _is_logging = False
+
+    @cached_property
+    def reactor(self) -> Any:
+        """The global reactor, switched to the monotonic clock."""
+        import time
+
+        from twisted.internet import reactor
+
+        own: Any = reactor
+        own.seconds = time.monotonic  # the default is the wall clock, which can jump
+        return own
+
+    def connect(
+        self, settings: Mapping[str, Any], endpoints: Sequence[str], requires_leader: bool = False
+    ) -> IChannel:
+        """Return a network channel, first starting to log to stderr if ``--debug`` is set."""
+        from twistedetcd.cli.ctl.connecting import connect
+
+        if settings["debug"] and not self._is_logging:
+            from twisted.logger import globalLogBeginner, textFileLogObserver
+
+            self._is_logging = True
+            globalLogBeginner.beginLoggingTo([textFileLogObserver(sys.stderr)], redirectStandardIO=False)
+        return connect(self.reactor, settings, endpoints, requires_leader)
+
+    def interrupted(self) -> Deferred[None]:
+        """Install SIGINT and SIGTERM handlers, and return a Deferred that fires on the first signal."""
+        from twisted.internet.defer import Deferred
+
+        deferred: Deferred[None] = Deferred()
+
+        def fire() -> None:
+            if not deferred.called:
+                deferred.callback(None)
+
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, lambda number, frame: self.reactor.callFromThread(fire))
+        return deferred
+
+    def line(self) -> Deferred[str]:
+        """Read a line from stdin without blocking the reactor."""
+        return self._in_thread(sys.stdin.readline)
+
+    def run(self, command: Sequence[str], environ: Mapping[str, str]) -> Deferred[int]:
+        """Run a subprocess, and return a Deferred that fires with its exit status."""
+
+        def run() -> int:
+            try:
+                status = subprocess.run(command, env=environ).returncode
+            except OSError as error:
+                reason = (error.strerror or "").lower()
+                if isinstance(error, FileNotFoundError) and "/" not in command[0]:
+                    reason = "executable file not found in $PATH"
+                raise CommandError(f'exec: "{command[0]}": {reason}') from error
+            return status if status >= 0 else KILLED
+
+        return self._in_thread(run)
+
+    def _in_thread(self, work: Callable[[], T]) -> Deferred[T]:
+        """Run blocking work in a daemon thread; the reactor's thread pool would delay process exit."""
+        from twisted.internet.defer import Deferred
+        from twisted.python.failure import Failure
+
+        deferred: Deferred[T] = Deferred()
+
+        def do() -> None:
+            result: T | Failure
+            try:
+                result = work()
+            except CommandError:
+                result = Failure()
+            self.reactor.callFromThread(deferred.callback, result)
+
+        Thread(target=do, daemon=True).start()
+        return deferred
+
+    def wait(self, doing: Coroutine[Any, Any, None]) -> None:
+        """Run the reactor until a coroutine completes, propagating its exception."""
+        from twisted.internet.defer import Deferred
+        from twisted.python.failure import Failure
+
+        results: list[Failure | None] = []
+
+        def done(result: Failure | None) -> None:
+            results.append(result)
+            if self.reactor.running:
+                self.reactor.stop()
+
+        Deferred.fromCoroutine(doing).addBoth(done)
+        if not results:
+            # Signals terminate the process, unless the command calls `interrupted` to clean up first.
+            self.reactor.run(installSignalHandlers=False)
+        [result] = results
+        if isinstance(result, Failure):
+            result.raiseException()

@@ -1,0 +1,158 @@
+"""The ``role`` commands, which manage roles and their key permissions."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from twistedetcd.cli.ctl.commands import Command
+from twistedetcd.cli.ctl.display import text
+from twistedetcd.cli.ctl.errors import bad_arguments
+from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.flags import SWITCH, Flag
+from twistedetcd.client.txn import prefix, range_of
+from twistedetcd.pb import rpc_pb2 as rpc
+from twistedetcd.pb.auth_pb2 import Permission
+
+OPEN = b"\0"
+_KINDS = {"READ": Permission.READ, "WRITE": Permission.WRITE, "READWRITE": Permission.READWRITE}
+
+
+def _one(ctl: Invocation, command: str) -> str:
+    """Return the role name, which must be the command's only argument."""
+    if len(ctl.words) != 1:
+        raise bad_arguments(f"role {command} command requires role name as its argument")
+    return ctl.words[0]
+
+
+async def _add(ctl: Invocation) -> None:
+    role = _one(ctl, "add")
+    answer = await ctl.call("Auth/RoleAdd", rpc.AuthRoleAddRequest(name=role))
+    ctl.display.show(answer, f"Role {role} created")
+
+
+async def _delete(ctl: Invocation) -> None:
+    role = _one(ctl, "delete")
+    answer = await ctl.call("Auth/RoleDelete", rpc.AuthRoleDeleteRequest(role=role))
+    ctl.display.show(answer, f"Role {role} deleted")
+
+
+async def _get(ctl: Invocation) -> None:
+    role = _one(ctl, "get")
+    answer = await ctl.call("Auth/RoleGet", rpc.AuthRoleGetRequest(role=role))
+    ctl.display.show(answer, role_lines(role, answer))
+
+
+def role_lines(role: str, answer: Any) -> Iterator[str]:
+    """Yield the ``simple`` output for a role and its permissions."""
+    yield f"Role {role}"
+    permissions = list(answer.perm)
+    if role == "root" and not permissions:
+        permissions = [Permission(permType=Permission.READWRITE, range_end=OPEN)]
+    for title, kind in (("Read", Permission.READ), ("Write", Permission.WRITE)):
+        yield f"KV {title}:"
+        for permission in permissions:
+            if permission.permType in (kind, Permission.READWRITE):
+                yield f"\t{_keys(permission)}"
+
+
+def _keys(permission: Any) -> str:
+    key, end = text(permission.key), text(permission.range_end)
+    if not end:
+        return key
+    shown = f"[{key}, <open ended>" if permission.range_end == OPEN else f"[{key}, {end})"
+    is_prefix = key and range_of(*prefix(permission.key))["range_end"] == permission.range_end
+    return f"{shown} (prefix {key})" if is_prefix else shown
+
+
+async def _list(ctl: Invocation) -> None:
+    if ctl.words:
+        raise bad_arguments("role list command requires no arguments")
+    answer = await ctl.call("Auth/RoleList", rpc.AuthRoleListRequest())
+    ctl.display.show(answer, answer.roles)
+
+
+def _range(words: Sequence[str], flags: Mapping[str, Any]) -> dict[str, bytes]:
+    """Return the key range selected by the arguments, ``--prefix`` and ``--from-key``."""
+    is_prefix, is_open = flags["prefix"], flags["from-key"]
+    key = os.fsencode(words[0])
+    if is_prefix and is_open and (not key or len(words) == 1):
+        raise bad_arguments("--from-key and --prefix flags are mutually exclusive")
+    if not key:
+        # An empty key means all keys with either flag, and otherwise the single key "\0".
+        return {"key": OPEN, "range_end": OPEN} if is_prefix or is_open else {"key": OPEN}
+    if len(words) > 1:
+        for name in ("prefix", "from-key"):
+            if flags[name]:
+                raise bad_arguments(f"unexpected endkey argument with --{name} flag")
+        return {"key": key, "range_end": os.fsencode(words[1])}
+    if is_prefix:
+        return range_of(*prefix(key))
+    return range_of(key, b"") if is_open else {"key": key}
+
+
+async def _grant(ctl: Invocation) -> None:
+    if len(ctl.words) < 3:
+        raise bad_arguments(
+            "role grant command requires role name, permission type, and key [endkey] as its argument"
+        )
+    role, kind, *words = ctl.words
+    if kind.upper() not in _KINDS:
+        raise bad_arguments(f"invalid permission type: {kind}")
+    permission = Permission(permType=_KINDS[kind.upper()], **_range(words, ctl.flags))
+    request = rpc.AuthRoleGrantPermissionRequest(name=role, perm=permission)
+    ctl.display.show(await ctl.call("Auth/RoleGrantPermission", request), f"Role {role} updated")
+
+
+async def _revoke(ctl: Invocation) -> None:
+    if len(ctl.words) < 2:
+        raise bad_arguments(
+            "role revoke-permission command requires role name and key [endkey] as its argument"
+        )
+    role, *words = ctl.words
+    keys = _range(words, ctl.flags)
+    answer = await ctl.call(
+        "Auth/RoleRevokePermission", rpc.AuthRoleRevokePermissionRequest(role=role, **keys)
+    )
+    end = keys.get("range_end", b"")
+    if not end:
+        shown = f"key {words[0]}"
+    else:
+        shown = f"range [{words[0]}, {'<open ended>' if end == OPEN else f'{text(end)})'}"
+    ctl.display.show(answer, f"Permission of {shown} is revoked from role {role}")
+
+
+_RANGE_FLAGS = (
+    Flag("from-key", SWITCH, "false", "The permission covers <key> and every key that sorts after it"),
+    Flag("prefix", SWITCH, "false", "The permission covers every key that starts with <key>"),
+)
+COMMANDS = (
+    Command("role", "<subcommand>", "Manage roles and their key permissions"),
+    Command("role add", "<role>", "Create a role with no permissions", _add, example="role add worker"),
+    Command(
+        "role delete",
+        "<role>",
+        "Remove a role and revoke it from all users",
+        _delete,
+        example="role delete worker",
+    ),
+    Command("role get", "<role>", "Show the keys a role can read and write", _get, example="role get worker"),
+    Command("role list", "", "Show the name of every role", _list, example="role list"),
+    Command(
+        "role grant-permission",
+        "<role> <read|write|readwrite> <key> [range-end]",
+        "Allow a role to access a key, a prefix or a key range",
+        _grant,
+        _RANGE_FLAGS,
+        example="role grant-permission worker readwrite jobs/ --prefix",
+    ),
+    Command(
+        "role revoke-permission",
+        "<role> <key> [range-end]",
+        "Withdraw one of a role's permissions",
+        _revoke,
+        _RANGE_FLAGS,
+        example="role revoke-permission worker jobs/ --prefix",
+    ),
+)

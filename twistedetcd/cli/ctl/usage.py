@@ -1,0 +1,74 @@
+"""Usage screens: a short one after a usage error, and a full one for ``--help``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from twistedetcd.cli.ctl.commands import HELP, PROGRAM, ROOT, Command, Found, every_command, group
+from twistedetcd.cli.flags import LIST, TEXT, Flag
+from twistedetcd.cli.numbers import quoted
+from twistedetcd.cli.printing import columns
+
+API_VERSION = "3.6"
+
+
+def usage(found: Found, program: str, is_help: bool) -> str:
+    """
+    Return the usage screen of a command.
+
+    Args:
+        found: The command and its inherited flags.
+        program: The name that the program was invoked by.
+        is_help: Whether to add the description, examples and flags that are newer than etcdctl 3.6.
+    """
+    command = found.command
+    is_root = command is ROOT
+    name = command.name or program
+    synopsis = " ".join(filter(None, (program, command.name, "[flags]", command.words)))
+    sections = {"NAME": [f"{name} - {command.about}"], "USAGE": [synopsis]}
+    if is_root:
+        from twistedetcd.config import ETCD_VERSION
+
+        sections["VERSION"] = [ETCD_VERSION]
+    if command.run is None:
+        sections["API VERSION"] = [API_VERSION]
+        sections["COMMANDS"] = [
+            f"{one.name.removeprefix(command.name).strip()}\t{one.about}" for one in _runnable(command)
+        ]
+    if is_help and command.description:
+        sections["DESCRIPTION"] = command.description.replace(PROGRAM, program).split("\n")
+    if is_help and not is_root:
+        sections["EXAMPLES"] = [f"{program} {one.example}" for one in _runnable(command)]
+    own = (*command.flags, HELP)
+    sections["OPTIONS"] = _options((*own, *found.inherited) if is_root else own, is_help)
+    if not is_root:
+        sections["GLOBAL OPTIONS"] = _options(found.inherited, is_help)
+    return "\n".join(_written(title, lines) for title, lines in sections.items())
+
+
+def _written(title: str, lines: Sequence[str]) -> str:
+    return columns("\n".join([f"{title}:", *(f"  {line}" for line in lines), ""]))
+
+
+def _runnable(command: Command) -> list[Command]:
+    """Return a group's subcommands in alphabetical order, or the command itself if it is not a group."""
+    if command.run is not None:
+        return [command]
+    members = every_command() if command is ROOT else sorted(group(command.name).values())
+    return [one for one in members if one.run is not None]
+
+
+def _options(flags: Sequence[Flag], is_help: bool) -> list[str]:
+    shown = (flag for flag in flags if is_help or not flag.is_later)
+    return [_option(flag) for flag in sorted(shown, key=lambda flag: flag.name)]
+
+
+def _option(flag: Flag) -> str:
+    letter = f"-{flag.short}, " if flag.short else "    "
+    default = flag.default
+    if flag.kind is TEXT:
+        default = quoted(default)
+    elif flag.kind is LIST:
+        default = f"[{default}]"
+    value = f"[={default}]" if flag.kind.is_switch else f"={default}"
+    return f"{letter}--{flag.name}{value}\t{flag.about}"

@@ -1,0 +1,175 @@
+"""The ``user`` and ``auth`` commands, which manage accounts and authentication."""
+
+from __future__ import annotations
+
+from twistedetcd.cli.ctl.commands import Command
+from twistedetcd.cli.ctl.errors import CommandError, bad_arguments
+from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.ctl.keyboard import first_word, new_password
+from twistedetcd.cli.ctl.roles import role_lines
+from twistedetcd.cli.flags import SWITCH, TEXT, Flag
+from twistedetcd.errors import RootRoleNotExistError
+from twistedetcd.pb import rpc_pb2 as rpc
+
+
+def _words(ctl: Invocation, count: int, missing: str) -> list[str]:
+    if len(ctl.words) != count:
+        raise bad_arguments(missing)
+    return list(ctl.words)
+
+
+async def _add(ctl: Invocation) -> None:
+    [name] = _words(ctl, 1, "user add command requires user name as its argument")
+    password, flags = "", ctl.flags
+    if not flags["no-password"]:
+        password = flags["new-user-password"]
+        if not password:
+            name, colon, password = name.partition(":")
+            if colon and not name:
+                raise bad_arguments("empty user name is not allowed")
+            if not colon:
+                password = new_password(name, ctl.output) if flags["interactive"] else first_word()
+    request = rpc.AuthUserAddRequest(
+        name=name, password=password, options={"no_password": flags["no-password"]}
+    )
+    answer = await ctl.call("Auth/UserAdd", request)
+    ctl.display.show(answer, f"User {name} created")
+
+
+async def _delete(ctl: Invocation) -> None:
+    [name] = _words(ctl, 1, "user delete command requires user name as its argument")
+    answer = await ctl.call("Auth/UserDelete", rpc.AuthUserDeleteRequest(name=name))
+    ctl.display.show(answer, f"User {name} deleted")
+
+
+async def _get(ctl: Invocation) -> None:
+    [name] = _words(ctl, 1, "user get command requires user name as its argument")
+    answer = await ctl.call("Auth/UserGet", rpc.AuthUserGetRequest(name=name))
+    if not ctl.flags["detail"]:
+        ctl.display.show(answer, [f"User: {name}", " ".join(["Roles:", *answer.roles])])
+        return
+    ctl.output.lines([f"User: {name}"])
+    for role in answer.roles:
+        ctl.output.lines([""])
+        details = await ctl.call("Auth/RoleGet", rpc.AuthRoleGetRequest(role=role))
+        ctl.display.show(details, role_lines(role, details))
+
+
+async def _list(ctl: Invocation) -> None:
+    _words(ctl, 0, "user list command requires no arguments")
+    answer = await ctl.call("Auth/UserList", rpc.AuthUserListRequest())
+    ctl.display.show(answer, answer.users)
+
+
+async def _change_password(ctl: Invocation) -> None:
+    [name] = _words(ctl, 1, "user passwd command requires user name as its argument")
+    password = new_password(name, ctl.output) if ctl.flags["interactive"] else first_word()
+    request = rpc.AuthUserChangePasswordRequest(name=name, password=password)
+    ctl.display.show(await ctl.call("Auth/UserChangePassword", request), "Password updated")
+
+
+async def _grant(ctl: Invocation) -> None:
+    missing = "user grant command requires user name and role name as its argument"
+    name, role = _words(ctl, 2, missing)
+    answer = await ctl.call("Auth/UserGrantRole", rpc.AuthUserGrantRoleRequest(user=name, role=role))
+    ctl.display.show(answer, f"Role {role} is granted to user {name}")
+
+
+async def _revoke(ctl: Invocation) -> None:
+    missing = "user revoke-role requires user name and role name as its argument"
+    name, role = _words(ctl, 2, missing)
+    answer = await ctl.call("Auth/UserRevokeRole", rpc.AuthUserRevokeRoleRequest(name=name, role=role))
+    ctl.display.show(answer, f"Role {role} is revoked from user {name}")
+
+
+async def _enable(ctl: Invocation) -> None:
+    _words(ctl, 0, "auth enable command does not accept any arguments")
+    try:
+        await ctl.call("Auth/AuthEnable", rpc.AuthEnableRequest())
+    except CommandError as error:
+        if not isinstance(error.__cause__, RootRoleNotExistError):
+            raise
+        await ctl.call("Auth/RoleAdd", rpc.AuthRoleAddRequest(name="root"))
+        await ctl.call("Auth/UserGrantRole", rpc.AuthUserGrantRoleRequest(user="root", role="root"))
+        await ctl.call("Auth/AuthEnable", rpc.AuthEnableRequest())
+    ctl.output.lines(["Authentication Enabled"])
+
+
+async def _disable(ctl: Invocation) -> None:
+    _words(ctl, 0, "auth disable command does not accept any arguments")
+    await ctl.call("Auth/AuthDisable", rpc.AuthDisableRequest())
+    ctl.output.lines(["Authentication Disabled"])
+
+
+async def _status(ctl: Invocation) -> None:
+    _words(ctl, 0, "auth status command does not accept any arguments")
+    answer = await ctl.call("Auth/AuthStatus", rpc.AuthStatusRequest())
+    enabled = "true" if answer.enabled else "false"
+    ctl.display.show(answer, [f"Authentication Status: {enabled}", f"AuthRevision: {answer.authRevision}"])
+
+
+_INTERACTIVE = Flag("interactive", SWITCH, "true", "Prompt for the password; if false, read a word of stdin")
+COMMANDS = (
+    Command("auth", "<subcommand>", "Control whether clients must authenticate"),
+    Command(
+        "auth disable",
+        "",
+        "Give all clients full access without credentials",
+        _disable,
+        example="auth disable --user=root",
+    ),
+    Command(
+        "auth enable",
+        "",
+        "Require clients to authenticate",
+        _enable,
+        description="Create the user root first.",
+        example="auth enable",
+    ),
+    Command("auth status", "", "Show whether clients must authenticate", _status, example="auth status"),
+    Command("user", "<subcommand>", "Manage user accounts and their roles"),
+    Command(
+        "user add",
+        "<user>[:<password>]",
+        "Create a user account with no roles",
+        _add,
+        (
+            _INTERACTIVE,
+            Flag("new-user-password", TEXT, "", "Give the new user this password instead of prompting"),
+            Flag("no-password", SWITCH, "false", "Disable password login; use a client certificate instead"),
+        ),
+        example="user add alice",
+    ),
+    Command("user delete", "<user>", "Remove a user account", _delete, example="user delete alice"),
+    Command(
+        "user get",
+        "<user>",
+        "Show a user's roles",
+        _get,
+        (Flag("detail", SWITCH, "false", "Also list the keys that each role can read and write"),),
+        example="user get alice --detail",
+    ),
+    Command("user list", "", "Show the name of every user", _list, example="user list"),
+    Command(
+        "user passwd",
+        "<user>",
+        "Set a new password for a user",
+        _change_password,
+        (_INTERACTIVE,),
+        example="user passwd alice",
+    ),
+    Command(
+        "user grant-role",
+        "<user> <role>",
+        "Give a user the permissions of a role",
+        _grant,
+        example="user grant-role alice worker",
+    ),
+    Command(
+        "user revoke-role",
+        "<user> <role>",
+        "Withdraw one of a user's roles",
+        _revoke,
+        example="user revoke-role alice worker",
+    ),
+)

@@ -1,0 +1,288 @@
+"""The ``watch`` command, which prints key changes as they happen."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import count
+from typing import Any, NamedTuple
+
+from twisted.internet.defer import Deferred, DeferredQueue
+
+from twistedetcd.cli.ctl.commands import Command
+from twistedetcd.cli.ctl.errors import INTERRUPTED, INVALID_INPUT, CommandError, bad_arguments
+from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.ctl.reading import split
+from twistedetcd.cli.flags import INT, SWITCH, Flag, MisuseError, parse_flags
+from twistedetcd.cli.numbers import quoted
+from twistedetcd.client.txn import prefix, range_of
+from twistedetcd.errors import (
+    AuthFailedError,
+    Code,
+    CompactedError,
+    EtcdError,
+    FutureRevisionError,
+    NoLeaderError,
+)
+from twistedetcd.interfaces import IOpenCall
+from twistedetcd.pb.kv_pb2 import Event
+from twistedetcd.pb.rpc_pb2 import WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse
+from twistedetcd.raft.describe import quoted as quoted_bytes
+
+WATCH = "/etcdserverpb.Watch/Watch"
+RETRY_SECONDS = 0.5
+EVERY_WATCH = -1
+"""The watch ID of a response that applies to all watches on the stream."""
+BAD_ARGUMENT_COUNT = "bad number of arguments"
+_FLAGS = (
+    Flag("interactive", SWITCH, "false", "Read watch and progress commands from standard input", "i"),
+    Flag("prefix", SWITCH, "false", "Watch every key that starts with [key]"),
+    Flag("prev-kv", SWITCH, "false", "Also print the value that each change replaced"),
+    Flag("progress-notify", SWITCH, "false", "Print the current revision at intervals while nothing changes"),
+    Flag("rev", INT, "0", "Replay changes from this revision; 0 means only new changes"),
+)
+
+
+class _Watch(NamedTuple):
+    """A watch request, and an optional program to run for each event."""
+
+    request: WatchCreateRequest
+    command: Sequence[str]
+
+
+def separated(
+    line: Sequence[str], words: Sequence[str], environ: Mapping[str, str]
+) -> tuple[Sequence[str], Sequence[str]]:
+    """
+    Split the arguments of ``watch`` into the key range and the program after ``--``.
+
+    Args:
+        line: All arguments after ``watch``.
+        words: The positional arguments.
+        environ: May supply the range through ``ETCDCTL_WATCH_KEY`` and ``ETCDCTL_WATCH_RANGE_END``.
+
+    Raises:
+        CommandError: Both the arguments and the environment give a key, or nothing follows ``--``.
+    """
+    command: Sequence[str] = ()
+    if "--" in line:
+        command = line[line.index("--") + 1 :]
+        if not command:
+            raise bad_arguments(f"{BAD_ARGUMENT_COUNT} (found separator --, but no commands)")
+        words = words[: -len(command)]
+    key, end = environ.get("ETCDCTL_WATCH_KEY", ""), environ.get("ETCDCTL_WATCH_RANGE_END", "")
+    if key:
+        if words:
+            raise bad_arguments(f"{BAD_ARGUMENT_COUNT} (found conflicting environment key)")
+        words = [key, end] if end else [key]
+    return words, command
+
+
+def watch_request(words: Sequence[str], flags: Mapping[str, Any]) -> WatchCreateRequest:
+    """
+    Build a watch request from the arguments and flags.
+
+    Raises:
+        CommandError: The key is missing, or a range end is combined with ``--prefix``.
+    """
+    if not words:
+        raise bad_arguments(BAD_ARGUMENT_COUNT)
+    first = os.fsencode(words[0])
+    keys: dict[str, Any] = {"key": first}
+    if len(words) == 2:
+        if flags["prefix"]:
+            raise bad_arguments("`range_end` and `--prefix` are mutually exclusive")
+        keys["range_end"] = os.fsencode(words[1])
+    elif flags["prefix"]:
+        keys = range_of(*prefix(first))
+    return WatchCreateRequest(
+        **keys,
+        start_revision=flags["rev"],
+        prev_kv=flags["prev-kv"],
+        progress_notify=flags["progress-notify"],
+    )
+
+
+class _WatchStream:
+    """A stream that multiplexes watches, and resumes them after a lost connection."""
+
+    def __init__(self, ctl: Invocation) -> None:
+        self._ctl = ctl
+        self._watches: dict[int, _Watch] = {}
+        self._call: IOpenCall | None = None
+        self._numbers = count(1)
+
+    def add(self, watch: _Watch) -> None:
+        """Start another watch on the stream."""
+        number = watch.request.watch_id = next(self._numbers)
+        self._watches[number] = watch
+        self._send(create_request=watch.request)
+
+    def ask_for_progress(self) -> None:
+        """Request a progress notification: the revision up to which all events have been sent."""
+        self._send(progress_request=WatchProgressRequest())
+
+    def _send(self, **request: Any) -> None:
+        if self._call is not None:
+            self._call.send(WatchRequest(**request), lasts=True)
+
+    async def run(self, is_endless: bool = False) -> None:
+        """
+        Print events until all watches have been cancelled.
+
+        Args:
+            is_endless: Keep running with no watches, because more may be added.
+        """
+        ctl = self._ctl
+        # A member without a leader receives no events, while another member may still have a leader.
+        channel = ctl.outside.connect(ctl.settings, await ctl.endpoints(), requires_leader=True)
+        while self._watches or is_endless:
+            responses: DeferredQueue[Any] = DeferredQueue()
+            self._call = call = channel.open(WATCH, responses.put)
+            call.ended.addBoth(responses.put)  # None, or a failure, which `get` raises
+            for watch in self._watches.values():
+                self._send(create_request=watch.request)
+            try:
+                while (response := await responses.get()) is not None:
+                    for number in list(self._watches):
+                        if response.watch_id in (number, EVERY_WATCH):
+                            await self._handle_response(response, number, call)
+                    if not self._watches and not is_endless:
+                        call.ended.cancel()
+                        return
+            except AuthFailedError:
+                raise
+            except EtcdError as error:
+                if error.code is not Code.UNAVAILABLE or isinstance(error, NoLeaderError):
+                    ctl.errors.lines(f"watch was canceled ({error.message})" for _ in self._watches)
+                    self._watches.clear()
+            self._call = None
+            if self._watches or is_endless:
+                await ctl.pause(RETRY_SECONDS)
+
+    async def _handle_response(self, response: WatchResponse, number: int, call: IOpenCall) -> None:
+        watch = self._watches[number]
+        if response.created and not response.canceled:
+            watch.request.start_revision = watch.request.start_revision or response.header.revision + 1
+            return
+        if response.canceled:
+            del self._watches[number]
+            self._ctl.errors.lines([f"watch was canceled ({_reason(response)})"])
+            if response.created:
+                response = WatchResponse(canceled=True)  # etcd's Go client synthesizes this response
+        elif response.events:
+            watch.request.start_revision = response.events[-1].kv.mod_revision + 1
+        else:
+            watch.request.start_revision = response.header.revision + 1
+            self._ctl.output.lines([f"progress notify: {response.header.revision}"])
+        self._ctl.display.show(response, self._shown(response))
+        if watch.command:
+            call.pause()
+            for event in response.events:
+                await self._run(watch.command, event, response.header.revision)
+            call.resume()
+
+    def _shown(self, response: WatchResponse) -> Iterator[str]:
+        for event in response.events:
+            yield Event.EventType.Name(event.type)
+            records = [event.prev_kv, event.kv] if event.HasField("prev_kv") else [event.kv]
+            yield from self._ctl.display.records(records)
+
+    async def _run(self, command: Sequence[str], event: Event, revision: int) -> None:
+        environ = {
+            **self._ctl.environ,
+            "ETCD_WATCH_REVISION": str(revision),
+            "ETCD_WATCH_EVENT_TYPE": quoted(Event.EventType.Name(event.type)),
+            "ETCD_WATCH_KEY": quoted_bytes(event.kv.key),
+            "ETCD_WATCH_VALUE": quoted_bytes(event.kv.value),
+        }
+        try:
+            status = await self._ctl.outside.run(command, environ)
+            reason = f"exit status {status}" if status else ""
+        except CommandError as error:
+            reason = str(error)
+        if reason:
+            words = " ".join(map(quoted, command))
+            self._ctl.errors.lines([f"command [{words}] error ({reason})"])
+            raise CommandError("")
+
+
+def _reason(response: WatchResponse) -> str:
+    """Return the error message for a cancelled watch."""
+    if response.compact_revision:
+        return CompactedError.message
+    if not response.cancel_reason:
+        return FutureRevisionError.message
+    if response.created:
+        return response.cancel_reason
+    error = EtcdError.told(Code.FAILED_PRECONDITION, response.cancel_reason)
+    known = type(error) is not EtcdError
+    return error.message if known else f"rpc error: code = FailedPrecondition desc = {error.message}"
+
+
+async def _watch(ctl: Invocation) -> None:
+    end = ctl.environ.get("ETCDCTL_WATCH_RANGE_END", "")
+    if end and not ctl.environ.get("ETCDCTL_WATCH_KEY"):
+        reason = f"ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={quoted(end)}"
+        raise bad_arguments(reason)
+    stream = _WatchStream(ctl)
+    if ctl.flags["interactive"]:
+        running = Deferred.fromCoroutine(stream.run(is_endless=True))
+        reading = Deferred.fromCoroutine(_read(ctl, stream))
+        running.addErrback(reading.errback)
+        await reading
+        return
+    words, command = separated(ctl.line, ctl.words, ctl.environ)
+    stream.add(_Watch(watch_request(words, ctl.flags), command))
+    await stream.run()
+    raise CommandError("watch is canceled by the server", INTERRUPTED)
+
+
+async def _read(ctl: Invocation, stream: _WatchStream) -> None:
+    """Execute interactive ``watch`` and ``progress`` commands from stdin until EOF."""
+
+    def refuse(reason: str) -> None:
+        ctl.errors.lines([f"Invalid command{reason}"])
+
+    while (line := await ctl.outside.line()).endswith("\n"):
+        line = line.removesuffix("\n")
+        words = split(line)
+        if not words:
+            refuse(f": {line} (watch and progress supported)")
+        elif words[0] == "progress":
+            stream.ask_for_progress()
+        elif words[0] != "watch":
+            refuse(f" {line} (only support watch)")
+        elif len(words) < 2 and not ctl.environ.get("ETCDCTL_WATCH_KEY"):
+            refuse(f" {line} (command type or key is not provided)")
+        else:
+            try:
+                behind, given = parse_flags(words[1:], _FLAGS)
+            except MisuseError as error:
+                raise bad_arguments(str(error)) from error
+            flags = {flag.name: given.get(flag.name, flag.initial) for flag in _FLAGS}
+            flags["progress-notify"] = ctl.flags["progress-notify"]
+            keys, command = separated(words[1:], behind, ctl.environ)
+            try:
+                stream.add(_Watch(watch_request(keys, flags), command))
+            except CommandError as error:
+                refuse(f" {line} ({error})")
+    raise CommandError("error reading watch request line: EOF", INVALID_INPUT)
+
+
+COMMANDS = (
+    Command(
+        "watch",
+        "[key] [range-end] [-- program [argument ...]]",
+        "Print changes to a key, a prefix or a key range as they happen",
+        _watch,
+        _FLAGS,
+        "A program given after -- runs once per event, with the environment variables\n"
+        "ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE.\n"
+        "With --interactive, enter commands such as:\n"
+        "\n"
+        "  watch jobs/ --prefix -- echo seen\n"
+        "  progress",
+        example="watch jobs/ --prefix",
+    ),
+)

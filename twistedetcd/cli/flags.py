@@ -1,0 +1,158 @@
+"""
+Flag parsing with the syntax and error messages of Go's ``pflag``, which etcd's tools use.
+
+``--name=value``, ``--name value`` and ``-n value`` may appear anywhere among the positional arguments.  A
+boolean flag takes a value only after ``=``.  Everything after ``--`` is positional.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from twistedetcd.cli.numbers import UINT64, parse_bool, parse_duration, parse_int, quoted
+
+
+class MisuseError(Exception):
+    """An invalid command line, for which the program prints the usage screen."""
+
+
+class Kind(NamedTuple):
+    """
+    The type of a flag's value.
+
+    Attributes:
+        parse: Converts text to a value, or raises `ValueError`.
+        is_switch: Whether the flag means true when given without a value.
+        adds: Whether repeating the flag appends to its value instead of replacing it.
+    """
+
+    parse: Callable[[str], Any]
+    is_switch: bool = False
+    adds: bool = False
+
+
+def _words(text: str) -> tuple[str, ...]:
+    return tuple(text.split(",")) if text else ()
+
+
+TEXT = Kind(str)
+SWITCH = Kind(parse_bool, is_switch=True)
+INT = Kind(lambda text: parse_int(text, 0))
+UINT = Kind(lambda text: parse_int(text, 0, UINT64))
+DURATION = Kind(parse_duration)
+LIST = Kind(_words, adds=True)
+
+
+class Flag(NamedTuple):
+    """
+    The definition of a command-line flag.
+
+    Attributes:
+        name: The long name, without leading hyphens.
+        kind: The value type.
+        default: The default value in command-line syntax.
+        about: The help text.
+        short: The one-letter alias, if any.
+        is_later: Whether the flag is newer than etcd 3.6, and therefore listed only by ``--help``.
+    """
+
+    name: str
+    kind: Kind
+    default: str
+    about: str
+    short: str = ""
+    is_later: bool = False
+
+    @property
+    def title(self) -> str:
+        """The flag's name as shown in error messages."""
+        return f"-{self.short}, --{self.name}" if self.short else f"--{self.name}"
+
+    @property
+    def initial(self) -> Any:
+        """The flag's parsed default value."""
+        return self.kind.parse(self.default)
+
+    def read(self, text: str) -> Any:
+        """
+        Parse a value for this flag.
+
+        Raises:
+            MisuseError: The value is invalid.
+        """
+        try:
+            return self.kind.parse(text)
+        except ValueError as error:
+            reason = f"invalid argument {quoted(text)} for {quoted(self.title)} flag: {error}"
+            raise MisuseError(reason) from error
+
+
+def parse_flags(line: Sequence[str], flags: Iterable[Flag]) -> tuple[list[str], dict[str, Any]]:
+    """
+    Split a command line into positional arguments and flag values.
+
+    Args:
+        line: The arguments to parse.
+        flags: The accepted flags.
+
+    Returns:
+        The positional arguments, and the values of the given flags by name.
+
+    Raises:
+        MisuseError: A flag is unknown, or its value is missing or invalid.
+    """
+    names = {flag.name: flag for flag in flags}
+    letters = {flag.short: flag for flag in names.values() if flag.short}
+    words: list[str] = []
+    given: dict[str, Any] = {}
+    rest = list(line)
+    while rest:
+        word = rest.pop(0)
+        if word == "--":
+            return words + rest, given
+        if word.startswith("--"):
+            _long(word, rest, names, given)
+        elif word.startswith("-") and word != "-":
+            _short(word, rest, letters, given)
+        else:
+            words.append(word)
+    return words, given
+
+
+def _long(word: str, rest: list[str], names: Mapping[str, Flag], given: dict[str, Any]) -> None:
+    name, equals, text = word[2:].partition("=")
+    if not name or name.startswith("-"):
+        raise MisuseError(f"bad flag syntax: {word}")
+    flag = names.get(name)
+    if flag is None:
+        raise MisuseError(f"unknown flag: --{name}")
+    if not equals and not flag.kind.is_switch and not rest:
+        raise MisuseError(f"flag needs an argument: --{name}")
+    _set(flag, text if equals else "true" if flag.kind.is_switch else rest.pop(0), given)
+
+
+def _short(word: str, rest: list[str], letters: Mapping[str, Flag], given: dict[str, Any]) -> None:
+    """Parse a short flag: ``-w json``, ``-wjson``, ``-w=json``, or combined booleans such as ``-il``."""
+    left = word[1:]
+    while left:
+        letter, left = left[0], left[1:]
+        flag = letters.get(letter)
+        if flag is None:
+            raise MisuseError(f"unknown shorthand flag: '{letter}' in -{letter}{left}")
+        if len(left) > 1 and left[0] == "=":
+            text, left = left[1:], ""
+        elif flag.kind.is_switch:
+            text = "true"
+        elif left:
+            text, left = left, ""
+        elif rest:
+            text = rest.pop(0)
+        else:
+            raise MisuseError(f"flag needs an argument: '{letter}' in -{letter}")
+        _set(flag, text, given)
+
+
+def _set(flag: Flag, text: str, given: dict[str, Any]) -> None:
+    value = flag.read(text)
+    given[flag.name] = given[flag.name] + value if flag.kind.adds and flag.name in given else value

@@ -1,0 +1,161 @@
+"""
+logs: a member's log lines as etcd writes them, JSON or text, from ``--log-level`` up.
+
+It turns Twisted's events into lines; ``tap.py`` decides whether it is used at all.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Any, TextIO
+
+from twisted.logger import (
+    FilteringLogObserver,
+    ILogFilterPredicate,
+    ILogObserver,
+    LogEvent,
+    LogLevel,
+    LogLevelFilterPredicate,
+    PredicateResult,
+    eventAsText,
+    formatEvent,
+)
+from zope.interface import implementer
+
+from twistedetcd.util.log_events import MESSAGE
+
+_LEVELS = {
+    "debug": LogLevel.debug,
+    "info": LogLevel.info,
+    "warn": LogLevel.warn,
+    "error": LogLevel.error,
+    "dpanic": LogLevel.critical,
+    "panic": LogLevel.critical,
+    "fatal": LogLevel.critical,
+}
+_SAID = {"critical": "fatal"}  # the member stops
+_FAILED = {"critical": "error"}  # Twisted calls every failure critical, but the member lives on
+_TWISTED = "twisted"  # what it says of itself means nothing to an operator, unless something is wrong
+_PORTS = re.compile(r".* starting on .*|\(.* Port .* Closed\)")
+"""What Twisted's ports say by the older kind of log, which has no names."""
+_PLUGIN_FINDER = os.path.join("twisted", "plugin.py")
+_NOT_FIELDS = {"format", "isError", "system", "time", "why"}  # what `twisted.python.log` adds to every event
+_CONTROLS = re.compile(
+    r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]"
+)  # but for tabs and line feeds
+
+
+@implementer(ILogObserver)
+class _Lines:
+    def __init__(self, out: TextIO, as_json: bool) -> None:
+        self._out = out
+        self._line = as_json_line if as_json else as_console_line
+
+    def __call__(self, event: LogEvent) -> None:
+        self._out.write(self._line(event))
+        self._out.flush()
+
+
+def as_json_line(event: LogEvent) -> str:
+    """Format an event as etcd's logger would: level, ts, caller and msg, then the event's own fields."""
+    head = _head(event)
+    fields = {name: value for name, value in _fields(event) if name not in head}
+    return json.dumps(head | fields, separators=(",", ":")) + "\n"
+
+
+def as_console_line(event: LogEvent) -> str:
+    """
+    Format an event for people, as etcd does: the same, separated by tabs, with the fields in JSON.
+
+    What a client sent cannot look like a line of its own: control characters are escaped, and further lines
+    of a text begin with a tab.
+    """
+    head = _head(event)
+    text = _CONTROLS.sub(lambda found: f"\\x{ord(found[0]):02x}", head["msg"]).replace("\n", "\n\t")
+    fields = {name: value for name, value in _fields(event) if name not in head}
+    parts = [head["ts"], head["level"], head["caller"], text]
+    return "\t".join([*parts, json.dumps(fields)] if fields else parts) + "\n"
+
+
+def _head(event: LogEvent) -> dict[str, str]:
+    level = event.get("log_level", LogLevel.info).name
+    if "log_failure" in event:
+        message = eventAsText(event, includeTimestamp=False, includeSystem=False)  # with its traceback
+        level = _FAILED.get(level, level)
+    else:
+        message = event.get(MESSAGE) or formatEvent(event)
+        level = (_FAILED if event.get("isError") else _SAID).get(level, level)
+    return {
+        "level": level,
+        "ts": datetime.fromtimestamp(event["log_time"], UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ"),
+        "caller": event.get("log_namespace", ""),
+        "msg": message,
+    }
+
+
+def _fields(event: LogEvent) -> Iterator[tuple[str, object]]:
+    """What an event holds besides its text, under the names that etcd has."""
+    if event.get("log_namespace", "").startswith(_TWISTED + "."):
+        return  # they mean nothing to an operator; the message has them
+    for name, value in event.items():
+        if name.startswith("log_") or name in _NOT_FIELDS or name == MESSAGE:
+            continue
+        texts = isinstance(value, list) and all(isinstance(item, str) for item in value)
+        if texts or isinstance(value, str | int | float):
+            yield name.replace("_", "-"), value
+
+
+@implementer(ILogFilterPredicate)
+class _WithoutPorts:
+    """Leaves out what ports say of themselves."""
+
+    def __call__(self, event: LogEvent) -> Any:
+        legacy = event.get("log_namespace") == "log_legacy" and not event.get("isError")
+        is_port = legacy and _PORTS.fullmatch(formatEvent(event)) is not None
+        return PredicateResult.no if is_port else PredicateResult.maybe
+
+
+@implementer(ILogObserver)
+class _PluginsOnce:
+    """
+    Has one warning for each plugin that cannot be loaded.
+
+    Twisted reports it as an unhandled error, with a traceback, each time that any plugin is looked for.
+    """
+
+    def __init__(self, following: ILogObserver) -> None:
+        self._following = following
+        self._told: set[str] = set()
+
+    def __call__(self, event: LogEvent) -> None:
+        failure = event.get("failure")  # by the older kind of log
+        frames = getattr(failure, "frames", [])
+        if failure is None or not frames or not frames[0][1].endswith(_PLUGIN_FINDER):
+            self._following(event)
+            return
+        text = f"passed over a plugin that cannot be loaded, {frames[-1][1]}: {failure.getErrorMessage()}"
+        if text not in self._told:
+            self._told.add(text)
+            told = {"log_level": LogLevel.warn, "log_namespace": "twisted.plugin", MESSAGE: text}
+            self._following({"log_time": event["log_time"], **told})
+
+
+def observer(out: TextIO, level: str, log_format: str) -> ILogObserver:
+    """
+    Make a log observer for the whole process.
+
+    Args:
+        out: Gets the lines; flushed after each.
+        level: One of etcd's names, ``debug`` to ``fatal``.
+        log_format: ``json`` or ``console``.
+    """
+    lines = _Lines(out, log_format == "json")
+    shown = LogLevelFilterPredicate(defaultLogLevel=_LEVELS[level])
+    if level != "info":
+        return _PluginsOnce(FilteringLogObserver(lines, [shown]))
+    shown.setLogLevelForNamespace(_TWISTED, LogLevel.warn)
+    return _PluginsOnce(FilteringLogObserver(lines, [_WithoutPorts(), shown]))

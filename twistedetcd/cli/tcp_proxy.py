@@ -1,0 +1,410 @@
+"""
+``twistedetcd gateway start``: a TCP proxy that forwards clients to cluster members, like etcd's gateway.
+
+The gateway does not inspect traffic, so TLS and authentication are end to end between client and member.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from random import randrange
+from typing import Any, NamedTuple
+
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.endpoints import HostnameEndpoint, TCP4ServerEndpoint, TCP6ServerEndpoint
+from twisted.internet.error import CannotListenError
+from twisted.internet.interfaces import (
+    IHandshakeListener,
+    IListeningPort,
+    IResolver,
+    IStreamClientEndpoint,
+)
+from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from twistedetcd.client.dialing import parse_endpoint
+from twistedetcd.config.kinds import parse_duration, to_bool
+from twistedetcd.errors import ConfigError, UsageError
+from twistedetcd.peers.tcp import SecureEndpoint
+from twistedetcd.protocols.tls import ClientTLS, TLSFileError, TLSOptions
+from twistedetcd.protocols.tls.verification import refusal
+from twistedetcd.sockets.discovery import Listed, discover_members, system_resolver
+from twistedetcd.util.log_events import log_event
+
+DIAL_SECONDS = 5.0
+USAGE = """\
+Usage: twistedetcd gateway start [--flag=value ...]
+
+Run a TCP proxy that forwards each client connection to a reachable cluster member.
+
+  --endpoints=HOST:PORT,...
+      Client addresses of the members. (default '127.0.0.1:2379')
+  --listen-addr=HOST:PORT
+      Address on which to accept clients. (default '127.0.0.1:23790')
+  --retry-delay=DURATION
+      Time to avoid a member after a failed connection attempt. (default '1m0s')
+  --discovery-srv=DOMAIN
+      Find the members at startup in the SRV records _etcd-client-ssl._tcp.DOMAIN and
+      _etcd-client._tcp.DOMAIN. Falls back to --endpoints if no discovered member is usable.
+  --discovery-srv-name=NAME
+      Suffix of the SRV service names: _etcd-client-ssl-NAME and _etcd-client-NAME.
+  --insecure-discovery
+      Use all SRV records, not only _etcd-client-ssl records of members reachable at startup.
+  --trusted-ca-file=FILE
+      Use a discovered member only if a CA in this PEM file signed its certificate for DOMAIN.
+      Ignored with --insecure-discovery.
+"""
+
+
+class GatewayConfig(NamedTuple):
+    """The gateway's parsed command-line flags."""
+
+    members: Sequence[Listed]
+    listen: tuple[str, int]
+    retry_seconds: float
+    domain: str = ""
+    service_name: str = ""
+    takes_all: bool = False
+    trusted_ca_file: str = ""
+
+
+def _members(text: str) -> list[Listed]:
+    return [Listed(*parse_endpoint(member)) for member in (text or _MEMBER).split(",")]
+
+
+def _address(text: str) -> tuple[str, int]:
+    return parse_endpoint(text)[1:]
+
+
+_MEMBER = "127.0.0.1:2379"
+_FLAGS: Mapping[str, tuple[str, Callable[[str], Any]]] = {
+    "endpoints": (_MEMBER, _members),
+    "listen-addr": ("127.0.0.1:23790", _address),
+    "retry-delay": ("1m0s", parse_duration),
+    "discovery-srv": ("", str),
+    "discovery-srv-name": ("", str),
+    "insecure-discovery": ("false", to_bool),
+    "trusted-ca-file": ("", str),
+}
+"""The default value and the parser of each gateway flag."""
+
+
+def parse_gateway(words: Sequence[str]) -> GatewayConfig:
+    """
+    Parse the command-line arguments after ``gateway``.
+
+    Raises:
+        UsageError: The subcommand or a flag is unknown, or a value is missing or invalid.
+    """
+    if not words or words[0] != "start":
+        raise UsageError("missing or unknown subcommand; use `gateway start`")
+    values: dict[str, Any] = {name: read(default) for name, (default, read) in _FLAGS.items()}
+    rest = list(words[1:])
+    while rest:
+        name, equals, text = rest.pop(0).partition("=")
+        name = name.lstrip("-")
+        if name not in values:
+            raise UsageError(f"unknown flag: --{name}")
+        _, read = _FLAGS[name]
+        if read is to_bool and not equals:
+            text = "true"
+        elif not equals:
+            if not rest:
+                raise UsageError(f"flag needs an argument: --{name}")
+            text = rest.pop(0)
+        try:
+            values[name] = read(text)
+        except ValueError as error:
+            raise UsageError(f'invalid value "{text}" for flag --{name}: {error}') from error
+    return GatewayConfig(
+        members=values["endpoints"],
+        listen=values["listen-addr"],
+        retry_seconds=values["retry-delay"] / 1e9,
+        domain=values["discovery-srv"],
+        service_name=values["discovery-srv-name"],
+        takes_all=values["insecure-discovery"],
+        trusted_ca_file=values["trusted-ca-file"],
+    )
+
+
+class Members:
+    """
+    A load balancer that picks a member for each client, by SRV priority and weight or else round-robin.
+
+    Args:
+        listed: The members' addresses, priorities and weights.
+        endpoints: A client endpoint for each member, in the same order.
+        now: Returns the current time in seconds.
+        retry_seconds: How long to avoid a member after a failed connection attempt.
+        draw: A function like `random.randrange`, used for weighted selection.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        listed: Sequence[Listed],
+        endpoints: Sequence[IStreamClientEndpoint],
+        now: Callable[[], float],
+        retry_seconds: float,
+        draw: Callable[[int], int] = randrange,
+    ) -> None:
+        self._listed = list(listed)
+        self._endpoints = list(endpoints)
+        self._now = now
+        self._retry_seconds = retry_seconds
+        self._draw = draw
+        self._avoid_until: dict[int, float] = {}
+        """The time until which each unreachable member is avoided, by member index."""
+        self._next = 0
+
+    def in_turn(self) -> list[int]:
+        """Return all member indexes in the order to try them, with recently unreachable members last."""
+        count = len(self._listed)
+        places = [(self._next + offset) % count for offset in range(count)]
+        self._next = (self._next + 1) % count
+        places.sort(key=self._rank)
+        first = [place for place in places if self._rank(place) == self._rank(places[0])]
+        drawn = self._drawn(first)
+        return sorted(places, key=lambda place: place != drawn)
+
+    def _rank(self, place: int) -> tuple[bool, int]:
+        return self._avoid_until.get(place, 0.0) > self._now(), self._listed[place].priority
+
+    def _drawn(self, places: Sequence[int]) -> int:
+        """Pick a member at random by SRV weight, or the first if all weights are zero."""
+        total = sum(self._listed[place].weight for place in places)
+        if total:
+            left = self._draw(total)
+            for place in places:
+                left -= self._listed[place].weight
+                if left < 0:
+                    return place
+        return places[0]
+
+    async def connect(self, factory: Factory) -> Any:
+        """
+        Connect to the first reachable member and return the protocol.
+
+        Raises:
+            Exception: The last connection error, if no member is reachable.
+        """
+        for place in self.in_turn():
+            try:
+                return await self._endpoints[place].connect(factory)
+            except Exception as error:
+                self._avoid_until[place] = self._now() + self._retry_seconds
+                _, host, port, *_ = self._listed[place]
+                self._log.warn(
+                    "member {host}:{port} is unreachable: {reason}", host=host, port=port, reason=str(error)
+                )
+                last = error
+        raise last
+
+
+class _Relay(Protocol):
+    """One side of a proxied connection, which relays data to the other side with backpressure."""
+
+    other: _Relay | None = None
+    transport: Any
+
+    def dataReceived(self, data: bytes) -> None:
+        assert self.other is not None, "data arrived before both sides were joined"
+        self.other.transport.write(data)
+
+    def join(self, other: _Relay) -> None:
+        """Start relaying data in both directions between this connection and ``other``."""
+        for one, following in ((self, other), (other, self)):
+            one.other = following
+            following.transport.registerProducer(one.transport, True)
+            one.transport.resumeProducing()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        other, self.other = self.other, None
+        if other is not None:
+            self.transport.unregisterProducer()
+            other.transport.unregisterProducer()
+            other.transport.loseConnection()
+
+
+class _RelayFactory(Factory):
+    """The factory for outgoing connections to members."""
+
+    protocol = _Relay
+    noisy = False
+
+
+class Forwarding(Factory):
+    """The server factory that proxies each accepted client to a member."""
+
+    noisy = False
+
+    def __init__(self, members: Members) -> None:
+        self._members = members
+
+    def buildProtocol(self, addr: Any) -> _Client:
+        return _Client(self._members)
+
+
+class _Client(_Relay):
+    def __init__(self, members: Members) -> None:
+        self._members = members
+        self._is_lost = False
+
+    def connectionMade(self) -> None:
+        self.transport.pauseProducing()
+        joining = Deferred.fromCoroutine(self._members.connect(_RelayFactory()))
+        joining.addCallbacks(self._joined, lambda _: self.transport.loseConnection())
+
+    def _joined(self, member: _Relay) -> None:
+        if self._is_lost:
+            member.transport.loseConnection()
+        else:
+            self.join(member)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._is_lost = True
+        super().connectionLost(reason)
+
+
+@implementer(IHandshakeListener)
+class _Handshake(Protocol):
+    """A probe that completes a TLS handshake and then disconnects."""
+
+    transport: Any
+
+    def __init__(self) -> None:
+        self.completed: Deferred[None] = Deferred(lambda _: self.transport.abortConnection())
+
+    def handshakeCompleted(self) -> None:
+        self.completed.callback(None)
+        self.transport.abortConnection()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if not self.completed.called:
+            self.completed.errback(ConfigError(refusal(reason)))
+
+
+class GatewayService(Service):
+    """
+    The gateway as a Twisted service.  It opens no port and makes no DNS query until started.
+
+    Args:
+        config: The gateway's parsed flags.
+        reactor: The reactor to listen and connect with.
+        on_fatal: Called if startup fails, after the reason has been logged.
+        resolver: The DNS resolver for ``--discovery-srv``; defaults to the system's name servers.
+        on_ready: Called once the gateway is listening.
+
+    Attributes:
+        starting: Fires when startup has succeeded, failed or been cancelled.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        config: GatewayConfig,
+        reactor: Any,
+        on_fatal: Callable[[], None] = lambda: None,
+        resolver: IResolver | None = None,
+        on_ready: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._config = config
+        self._reactor = reactor
+        self._on_fatal = on_fatal
+        self._resolver = resolver
+        self._on_ready = on_ready
+        self._port: IListeningPort | None = None
+        self.starting: Deferred[None] = Deferred()
+
+    def startService(self) -> None:
+        super().startService()
+        self.starting = Deferred.fromCoroutine(self._start()).addErrback(self._not_started)
+
+    def stopService(self) -> Deferred[Any]:
+        """Stop accepting clients, and return a Deferred that fires when the port is closed."""
+        super().stopService()
+        self.starting.cancel()
+        port, self._port = self._port, None
+        return maybeDeferred(lambda: port and port.stopListening())
+
+    async def _start(self) -> None:
+        config, reactor = self._config, self._reactor
+        listed = await self._discovered() if config.domain else []
+        members = listed or config.members
+        if config.listen in [(member.host, member.port) for member in members]:
+            raise ConfigError("--listen-addr must not be an endpoint: the gateway would connect to itself")
+        endpoints = [self._endpoint(member) for member in members]
+        host, port = config.listen
+        listening = TCP6ServerEndpoint if ":" in host else TCP4ServerEndpoint
+        endpoint = listening(reactor, port, interface="127.0.0.1" if host == "localhost" else host)
+        self._port = await endpoint.listen(
+            Forwarding(Members(members, endpoints, reactor.seconds, config.retry_seconds))
+        )
+        places = [f"{member.host}:{member.port}" for member in members]
+        log_event(self._log.info, "ready to proxy client requests", endpoints=places)
+        self._on_ready()
+
+    def _endpoint(self, member: Listed) -> IStreamClientEndpoint:
+        return HostnameEndpoint(self._reactor, member.host, member.port, DIAL_SECONDS)
+
+    async def _discovered(self) -> list[Listed]:
+        """Return the members found in DNS SRV records, skipping any that fail verification."""
+        config = self._config
+        resolver = self._resolver or system_resolver(self._reactor)
+        listed = await discover_members(config.domain, config.service_name, resolver)
+        if config.takes_all:
+            return listed
+        try:
+            tls = ClientTLS(TLSOptions(cert_file="", key_file="", trusted_ca_file=config.trusted_ca_file))
+            tls.load()
+        except TLSFileError as error:
+            raise ConfigError(f"--trusted-ca-file: {error}") from error
+        trusted = []
+        for member in listed:
+            try:
+                await self._check(member, tls)
+            except Exception as error:
+                if not self.running:
+                    raise
+                _, host, port, *_ = member
+                reason = str(error)
+                self._log.warn(
+                    "discovered member {host}:{port} is skipped: {reason}",
+                    host=host,
+                    port=port,
+                    reason=reason,
+                )
+            else:
+                trusted.append(member)
+        return trusted
+
+    async def _check(self, member: Listed, tls: ClientTLS) -> None:
+        """
+        Verify that a discovered member is reachable and presents a trusted certificate.
+
+        As in etcd's gateway, the certificate is checked only if ``--trusted-ca-file`` is set.
+        """
+        if member.scheme != "https":
+            raise ConfigError("its SRV record is not etcd-client-ssl; set --insecure-discovery to use it")
+        endpoint = self._endpoint(member)
+        if not self._config.trusted_ca_file:
+            connection: Any = await endpoint.connect(Factory.forProtocol(Protocol))
+            connection.transport.abortConnection()
+            return
+        secure = SecureEndpoint(tls.creator(self._config.domain), endpoint, self._reactor)
+        handshake: Any = await secure.connect(Factory.forProtocol(_Handshake))
+        await handshake.completed.addTimeout(DIAL_SECONDS, self._reactor)
+
+    def _not_started(self, failure: Failure) -> None:
+        if not self.running:
+            return  # stopService cancelled the startup
+        if failure.check(ConfigError, CannotListenError):
+            self._log.critical("The gateway cannot start: {reason}", reason=failure.getErrorMessage())
+        else:
+            self._log.failure("The gateway cannot start: unexpected error", failure)
+        self._on_fatal()

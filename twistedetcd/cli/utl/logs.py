@@ -1,0 +1,108 @@
+"""Shows what a log has, and checks it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+
+from google.protobuf.message import DecodeError
+
+from twistedetcd.apply.request import decode
+from twistedetcd.apply.txn import requests_in
+from twistedetcd.cli.utl.stores import check_there
+from twistedetcd.errors import WALCorruptError, WALError, WALSnapshotError
+from twistedetcd.files.local import ReadOnlyFiles
+from twistedetcd.interfaces import Recovered
+from twistedetcd.raft.changebytes import decode_change
+from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry
+from twistedetcd.util.request_summary import in_short
+from twistedetcd.wal.reading import verify, vouched_snapshots
+from twistedetcd.wire import decode_metadata
+
+
+def log_directory(path: str) -> str:
+    """Return where the log is, given that or a member's data directory."""
+    inside = os.path.join(path, "member", "wal")
+    return inside if os.path.isdir(inside) else path
+
+
+def verified(directory: str) -> list[str]:
+    """
+    Read a whole log as a start would, and say what it has.
+
+    Raises:
+        WALError: It is damaged; the text names file and offset.
+        OSError: The disk refused.
+    """
+    recovered = read_log(log_directory(directory), 0)
+    identity, state = decode_metadata(recovered.metadata), recovered.hard_state
+    lines = [
+        f"member {identity.node_id:x} of cluster {identity.cluster_id:x}",
+        f"term {state.term}, vote {state.vote:x}, committed to {state.commit}",
+        f"{len(recovered.snapshots)} records of snapshots, the last at {recovered.snapshots[-1].index}",
+    ]
+    entries = recovered.entries
+    span = f", {entries[0].index} to {entries[-1].index}" if entries else ""
+    return [*lines, f"{len(entries)} entries{span}"]
+
+
+def dumped(directory: str, start: int) -> Iterator[str]:
+    """A line for each entry from ``start`` on: index, term, and what it asks for, without values."""
+    for entry in read_log(log_directory(directory), start).entries:
+        if entry.index >= start:
+            yield f"{entry.index}\t{entry.term}\t{_described(entry)}"
+
+
+def read_log(directory: str, start: int) -> Recovered:
+    """
+    Read a log from an entry on, or from the first snapshot after which it has all entries.
+
+    Raises:
+        WALError: It is damaged, or not there.
+        OSError: The disk refused.
+    """
+    check_there(directory)
+    files = ReadOnlyFiles()
+    vouched = sorted(vouched_snapshots(files, directory)) or [(0, 0)]
+    before = [one for one in vouched if one[0] < start]
+    for index, term in [*before[-1:], *vouched[:-1]]:
+        try:
+            return verify(files, directory, index, term)
+        except (WALCorruptError, WALSnapshotError):
+            continue  # it may begin later: then the last one decides
+    return verify(files, directory, *vouched[-1])
+
+
+def lacking(data_dir: str, applied: int) -> str:
+    """
+    Say what a member's log has that its store lacks; nothing if that is nothing.
+
+    Args:
+        data_dir: The member's.
+        applied: The last entry that the store has.
+    """
+    directory = os.path.join(data_dir, "member", "wal")
+    if not os.path.isdir(directory):
+        return f"There is no log in {data_dir}: if the member was killed, its last changes may be missing."
+    try:
+        entries = read_log(directory, applied).entries
+    except WALError as error:
+        return f"The log may have later changes, but cannot be read: {error}"
+    later = sum(entry.index > applied and bool(entry.data) for entry in entries)
+    if not later:
+        return ""
+    return f"{later} later changes are in the log alone; once the member has run again, its store has them."
+
+
+def _described(entry: Entry) -> str:
+    if entry.type:
+        change = decode_change(entry)
+        changes = ((change.type, change.node_id),) if isinstance(change, ConfChange) else change.changes
+        return " ".join(f"{ConfChangeType(kind).name} {number:x}" for kind, number in changes)
+    if not entry.data:
+        return "nothing"
+    try:
+        request = decode(entry.data)
+    except (DecodeError, ValueError):
+        return f"{len(entry.data)} bytes of another version"
+    return f"{request.kind} {in_short(requests_in(request.kind, request.message))}"

@@ -1,0 +1,29 @@
+"""gRPC calls on an HTTP/2 connection, without I/O."""
+
+from twistedetcd.protocols.grpc.server import (
+    MESSAGE_BYTES_MAX,
+    PARTIAL_BYTES_MAX,
+    POSTPONED_MAX,
+    SENT_MESSAGE_BYTES_MAX,
+    Call,
+    Code,
+    Connection,
+    Method,
+    Receiver,
+    Refusal,
+    Request,
+)
+
+__all__ = [
+    "MESSAGE_BYTES_MAX",
+    "PARTIAL_BYTES_MAX",
+    "POSTPONED_MAX",
+    "SENT_MESSAGE_BYTES_MAX",
+    "Call",
+    "Code",
+    "Connection",
+    "Method",
+    "Receiver",
+    "Refusal",
+    "Request",
+]

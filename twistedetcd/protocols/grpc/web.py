@@ -1,0 +1,270 @@
+"""
+Serves the requests of HTTP/2 that are no gRPC, by what serves HTTP/1.1.
+
+Each gets a protocol of its own, told of it as if it had come alone by a connection of HTTP/1.0, which ends
+with the answer. So the resources are the same, and so are the limits on bodies and time; and bodies stream,
+either way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from twisted.internet.error import ConnectionDone, ConnectionLost
+from twisted.internet.interfaces import (
+    IAddress,
+    IConsumer,
+    IProtocol,
+    IProtocolFactory,
+    IPushProducer,
+    IReactorTime,
+    ITransport,
+)
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from twistedetcd.protocols.grpc import server
+from twistedetcd.protocols.grpc.calls import SMALL_MESSAGE_BYTES
+from twistedetcd.protocols.http2.framing import ErrorCode
+from twistedetcd.protocols.http2.hpack import Header, encode
+
+_NO_GRPC = b"415"  # the status that only a request with another content-type is refused with
+_OF_ONE_CONNECTION = {b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"}
+"""Fields that HTTP/2 does not have (RFC 9113, 8.2.2)."""
+
+
+class Connection(server.Connection):
+    """
+    One client's connection, for gRPC and for whatever else.
+
+    Attributes:
+        exchange: Serves a request that is no gRPC; without it such requests are refused.
+        reserved_bytes: The size of the responses that are being prepared; see `Exchange.reserve`.
+    """
+
+    reserved_bytes = 0
+    exchange: Callable[[server.Call], Exchange] | None = None
+
+    def _open(self, call: server.Call) -> None:
+        refusal = call.request.refusal  # known once for each distinct header list
+        if self.exchange is None or refusal is None or refusal.http_status != _NO_GRPC:
+            super()._open(call)
+        elif self.overloaded():
+            call.done = True
+            self.http2.reset(call, ErrorCode.ENHANCE_YOUR_CALM)
+        else:
+            call.deadline = None  # that of gRPC
+            call.receiver = exchange = self.exchange(call)
+            self.streaming += 1
+            exchange.begin()
+
+    def _data(self, call: server.Call, data: bytes) -> None:
+        if isinstance(call.receiver, Exchange):
+            call.receiver.message_received(data)
+            call.taken(len(data))
+        else:
+            super()._data(call, data)
+
+
+@implementer(ITransport, IConsumer, IPushProducer)
+class Exchange:
+    """
+    One request and its answer: the `Receiver` of its stream, and the transport of the protocol that answers.
+
+    Args:
+        call: The stream.
+        http: Builds protocols of HTTP/1.1.
+        transport: That of the connection.
+        clock: Tells the protocol later that its connection is over, as a reactor does.
+    """
+
+    def __init__(
+        self, call: server.Call, http: IProtocolFactory, transport: ITransport, clock: IReactorTime
+    ) -> None:
+        self._call = call
+        self._http = http
+        self._transport = transport
+        self._clock = clock
+        self._protocol: IProtocol | None = None
+        self._producer: Any = None
+        self._producing = True
+        self._chunked = False
+        self._body_begun = False
+        self._reserved_bytes = 0
+        self._head: bytes | None = b""  # what came of the answer's; `None` when all of it did
+
+    # What the client sends.
+
+    def begin(self) -> None:
+        """Hand on the head of the request."""
+        self._protocol = self._http.buildProtocol(self.getPeer())
+        assert self._protocol is not None, "the HTTP factory builds a protocol for every address"
+        self._protocol.makeConnection(self)
+        self._protocol.dataReceived(self._request_head())
+
+    def _request_head(self) -> bytes:
+        pseudo, fields = {}, []
+        for name, value in self._call.request.headers:
+            if name[:1] == b":":
+                pseudo[name] = value
+            elif name != b"expect":  # nobody need wait: the window says how much may come
+                fields.append((name, value))
+        names = {name for name, _ in fields}
+        if b":authority" in pseudo and b"host" not in names:
+            fields.append((b"host", pseudo[b":authority"]))
+        if b"content-length" not in names:  # there may be a body, also if the request is complete already
+            self._chunked = True
+            fields.append((b"transfer-encoding", b"chunked"))
+        lines = [b"%b %b HTTP/1.0" % (pseudo[b":method"], pseudo[b":path"])]
+        lines += [b"%b: %b" % field for field in fields]
+        return b"\r\n".join([*lines, b"", b""])
+
+    def message_received(self, message: bytes) -> None:
+        """Hand on a piece of the request's body."""
+        if message and not self._call.done and self._protocol is not None:
+            framed = b"%x\r\n%b\r\n" % (len(message), message) if self._chunked else message
+            self._protocol.dataReceived(framed)
+
+    def half_closed(self) -> None:
+        """Hand on the end of the request."""
+        if self._chunked and self._protocol is not None:
+            self._protocol.dataReceived(b"0\r\n\r\n")
+
+    def cancelled(self) -> None:
+        """The client gave the request up, or is gone."""
+        self._lose(ConnectionLost())
+
+    def writable(self) -> None:
+        """What was written has gone out."""
+        if self._producer is not None and not self._producing:
+            self._producing = True
+            self._producer.resumeProducing()
+
+    # What the protocol does with its connection.
+
+    @property
+    def disconnecting(self) -> bool:
+        """Whether the answer is complete."""
+        return self._call.done
+
+    def reserve(self, length: int) -> bool:
+        """
+        Count a response that takes several turns to prepare against the connection's limit.
+
+        Returns:
+            False if the limit is reached; the caller must then discard the response.
+        """
+        connection: Any = self._call.connection
+        if connection.reserved_bytes + connection.unread_bytes() > connection.unread_bytes_max:
+            return False
+        connection.reserved_bytes += length
+        self._reserved_bytes += length
+        return True
+
+    def write(self, data: bytes) -> None:
+        """Send a piece of the answer."""
+        if self._call.done:
+            return
+        if self._head is not None:
+            data = self._answer_head(self._head + data)
+        if not self._body_begun and len(data) >= SMALL_MESSAGE_BYTES and self._call.connection.overloaded():
+            # Requests that arrive together are all admitted before any response is counted.
+            self._over()
+            self._call.connection.http2.reset(self._call, ErrorCode.ENHANCE_YOUR_CALM)
+        elif data:
+            self._body_begun = True
+            self._call.connection.touch()
+            left = self._call.connection.http2.send_data(self._call, data)
+            if left and self._producer is not None and self._producing:
+                self._producing = False
+                self._producer.pauseProducing()
+
+    def writeSequence(self, data: Any) -> None:
+        """See `ITransport`."""
+        self.write(b"".join(data))
+
+    def _answer_head(self, data: bytes) -> bytes:
+        """Send the head, and others before it that are only for information; return what follows."""
+        while self._head is not None:
+            head, is_whole, rest = data.partition(b"\r\n\r\n")
+            if not is_whole:
+                self._head = data
+                return b""
+            fields = _fields(head)
+            self._call.connection.touch()
+            self._call.connection.http2.send_headers(self._call, encode(fields))
+            if not fields[0][1].startswith(b"1"):
+                self._head = None
+            data = rest
+        return data
+
+    def loseConnection(self) -> None:
+        """End the answer; give the request up if there is none."""
+        if self._call.done:
+            return
+        if self._head is not None:
+            self.abortConnection()
+            return
+        self._over()
+        self._call.connection.http2.send_trailers(self._call, b"")
+
+    def abortConnection(self) -> None:
+        """Give the request up."""
+        if not self._call.done:
+            self._over()
+            self._call.connection.http2.reset(self._call, ErrorCode.CANCEL)
+
+    def _over(self) -> None:
+        self._call.done = True
+        self._call.connection.touch()
+        self._call.connection.forget(self._call)
+        self._clock.callLater(0, self._lose, ConnectionDone())
+
+    def _lose(self, reason: Exception) -> None:
+        connection: Any = self._call.connection
+        connection.reserved_bytes -= self._reserved_bytes
+        self._reserved_bytes = 0
+        protocol, self._protocol = self._protocol, None
+        self._producer = None
+        if protocol is not None:
+            protocol.connectionLost(Failure(reason))
+
+    def getPeer(self) -> IAddress:
+        """See `ITransport`."""
+        return self._transport.getPeer()
+
+    def getHost(self) -> IAddress:
+        """See `ITransport`."""
+        return self._transport.getHost()
+
+    def registerProducer(self, producer: Any, streaming: bool) -> None:
+        """Have a producer of pushes paused while the client does not take the answer; see `IConsumer`."""
+        self._producer = producer
+
+    def unregisterProducer(self) -> None:
+        """See `IConsumer`."""
+        self._producer = None
+
+    def pauseProducing(self) -> None:
+        """Let the client send no more of the body than its window allows."""
+        self._call.pause()
+
+    def resumeProducing(self) -> None:
+        """End `pauseProducing`."""
+        self._call.resume()
+
+    def stopProducing(self) -> None:
+        """See `IPushProducer`."""
+        self.loseConnection()
+
+
+def _fields(head: bytes) -> list[Header]:
+    """The head of an answer of HTTP/1.1, as HTTP/2 has it."""
+    first, *lines = head.split(b"\r\n")
+    fields = [(b":status", first.split(b" ", 2)[1])]
+    for line in lines:
+        name, _, value = line.partition(b":")
+        if name.lower() not in _OF_ONE_CONNECTION:
+            fields.append((name.lower(), value.strip()))
+    return fields

@@ -1,0 +1,329 @@
+"""
+The client side of HTTP/2 (RFC 9113) as a sans-I/O state machine: bytes in, events and bytes out.
+
+It shares flow control, settings and flood limits with the server side, `twistedetcd.protocols.http2.server`.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twistedetcd.protocols.http2.control import Control
+from twistedetcd.protocols.http2.floods import EMPTY_FRAMES, IDLE_FRAMES
+from twistedetcd.protocols.http2.framing import (
+    CONNECTION_WINDOW,
+    CONTINUATION,
+    CONTINUATIONS_MAX,
+    DATA,
+    DEFAULT_WINDOW,
+    END_HEADERS,
+    END_STREAM,
+    FRAME_BYTES_MAX,
+    HEADER_BLOCK_BYTES_MAX,
+    PADDED,
+    PREFACE,
+    PRIORITIZED,
+    REMEMBERED_BLOCKS_MAX,
+    RST_STREAM,
+    SETTING,
+    SETTINGS,
+    STREAM_WINDOW,
+    STREAMS_MAX,
+    WINDOW_MAX,
+    WINDOW_UPDATE,
+    ConnectionFaultError,
+    ErrorCode,
+    Event,
+    EventKind,
+    Stream,
+    StreamFaultError,
+    frame,
+    unpack_header,
+    unpadded,
+)
+from twistedetcd.protocols.http2.hpack import Decoder, HeaderBlockError, HeaderListTooLargeError
+from twistedetcd.protocols.http2.sending import TURN_BYTES_MAX
+
+Fields = dict[bytes, bytes]
+"""Decoded header fields.  If a name is repeated, the last value wins."""
+
+TLS_ALERT = b"\x15\x03"
+"""The first bytes of the alert that a TLS server sends to a plaintext client."""
+
+
+class ClientStream(Stream):
+    """
+    The client-side state of one HTTP/2 stream.
+
+    Attributes:
+        half_closed: Whether the request is complete.  Part of it may still be queued by flow control.
+        head: The response headers; ``None`` until they arrive.
+    """
+
+    half_closed = False
+    head: Fields | None = None
+
+
+class ClientConnection(Control):
+    """
+    The client-side state of one HTTP/2 connection.
+
+    Each stream produces these `EventKind` events: OPENED, with the response headers; DATA, which the caller
+    acknowledges with `consumed`; and ENDED, with the trailers, or the headers if there are no trailers.
+    RESET with REFUSED_STREAM means that the server did not process the stream.
+
+    Attributes:
+        going_away: The reason given in the server's GOAWAY frame; ``None`` until one arrives.
+        streams_max: The server's limit on concurrent streams.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(STREAMS_MAX, None)
+        self.going_away: str | None = None
+        self.streams_max = STREAMS_MAX
+        self._last_id = -1
+        self._buffer = b""
+        self._decoder = Decoder()
+        self._header_cache: dict[bytes, Fields] = {}
+        self._block: tuple[int, int, list[bytes]] | None = None  # stream id, flags, parts: HEADERS not ended
+        self._received = 0  # bytes of DATA since our last WINDOW_UPDATE for the connection
+        settings = SETTING.pack(2, 0) + SETTING.pack(4, STREAM_WINDOW)  # no ENABLE_PUSH; INITIAL_WINDOW_SIZE
+        more = (CONNECTION_WINDOW - DEFAULT_WINDOW).to_bytes(4, "big")
+        self.out += [PREFACE, frame(SETTINGS, 0, 0, settings), frame(WINDOW_UPDATE, 0, 0, more)]
+
+    @property
+    def ready(self) -> bool:
+        """Whether the server's initial SETTINGS frame has arrived."""
+        return not self._settings_due
+
+    @property
+    def has_room(self) -> bool:
+        """Whether the concurrency limit and the remaining stream IDs allow another stream."""
+        return len(self.streams) < self.streams_max and self._last_id < WINDOW_MAX - 2
+
+    # Requests.
+
+    def open(self, block: bytes, request: Any) -> ClientStream:
+        """Open a stream with a header block that fits in one frame, and attach ``request`` to it."""
+        self._last_id += 2
+        stream = ClientStream(self._last_id, request, self._peer_initial_window, False)
+        self.streams[stream.id] = stream
+        super().send_headers(stream, block)
+        return stream
+
+    def request(self, stream: ClientStream, body: bytes, end: bool) -> None:
+        """Send part of the request body, subject to flow control.  ``end`` marks the last part."""
+        if stream.id not in self.streams or stream.half_closed:
+            return
+        stream.half_closed = end
+        length = len(body)
+        room = min(FRAME_BYTES_MAX, stream.send_window, self.send_window)
+        may_go = stream.queue is None and self.out_bytes < TURN_BYTES_MAX
+        if end and may_go and length <= room:
+            stream.send_window -= length
+            self.send_window -= length
+            self.out_bytes += length
+            self.out.append(frame(DATA, END_STREAM, stream.id, body))
+            return
+        self.send_data(stream, body)
+        if end:
+            self.send_trailers(stream, b"")
+
+    def send_headers(self, stream: Stream, block: bytes, end: bool = False) -> None:
+        """End a request with an empty DATA frame instead of trailers, keeping the stream for the response."""
+        if stream.id in self.streams:
+            self.out.append(frame(DATA, END_STREAM, stream.id))
+
+    # Responses.
+
+    def receive(self, data: bytes, now: float) -> list[Event]:
+        """
+        Parse a chunk of bytes received at time ``now`` (in seconds) and return the resulting events.
+
+        A protocol error by the server is not raised but reported as a final TERMINATED event, after which
+        all streams are closed and further input is ignored.
+        """
+        events: list[Event] = []
+        if self.closed:
+            return events
+        self._now = now
+        try:
+            self._receive(self._buffer + data if self._buffer else data, events)
+        except ConnectionFaultError as fault:
+            self.closed = True
+            events.append((EventKind.TERMINATED, None, fault))
+        return events
+
+    def _receive(self, data: bytes, events: list[Event]) -> None:
+        at, end = 0, len(data)
+        if self._settings_due:
+            self._check_preface(data)
+        while end - at >= 9:
+            high, low, kind, flags, stream_id = unpack_header(data, at)
+            length = high << 8 | low
+            if length > FRAME_BYTES_MAX:
+                raise ConnectionFaultError(
+                    ErrorCode.FRAME_SIZE_ERROR, f"a frame of {length} bytes is too large"
+                )
+            start = at + 9
+            stop = start + length
+            if stop > end:
+                break
+            at = stop
+            try:
+                self._frame(kind, flags, stream_id & WINDOW_MAX, data[start:stop], events)
+            except StreamFaultError as fault:  # treated as a connection error (RFC 9113, 5.4.1)
+                raise ConnectionFaultError(fault.code, str(fault)) from fault
+        self._buffer = data[at:]
+        if self._window_opened:
+            self._window_opened = False
+            self._resume_all(events)
+        if self._received > CONNECTION_WINDOW // 2:
+            self.out.append(frame(WINDOW_UPDATE, 0, 0, self._received.to_bytes(4, "big")))
+            self._received = 0
+
+    @staticmethod
+    def _check_preface(data: bytes) -> None:
+        """Reject a server whose first frame is not SETTINGS (RFC 9113, 3.4), based on its first bytes."""
+        if data.startswith(TLS_ALERT):
+            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "the server expects TLS; use https://")
+        if len(data) > 3 and (data[0] or data[3] != SETTINGS):
+            raise ConnectionFaultError(
+                ErrorCode.PROTOCOL_ERROR,
+                f"the server does not speak HTTP/2 (it sent {data[:24]!r}); check that the endpoint is etcd",
+            )
+
+    def _frame(self, kind: int, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+        if self._block is not None and (kind != CONTINUATION or self._block[0] != stream_id):
+            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "a header block was interrupted")
+        if kind <= CONTINUATION:
+            _FRAMES[kind](self, flags, stream_id, payload, events)
+        else:  # RFC 9113, 5.5: unknown types are ignored
+            self._allowances.spend(IDLE_FRAMES, self._now)
+
+    def _on_data(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+        length = len(payload)
+        self._check_begun(stream_id, "DATA")
+        self._received += length
+        stream: ClientStream | None = self.streams.get(stream_id)
+        if stream is None:  # the server sent this before it saw our RST_STREAM
+            return
+        if stream.head is None:
+            raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, "DATA before HEADERS")
+        stream.receive_window -= length
+        if stream.receive_window < 0:
+            raise StreamFaultError(stream_id, ErrorCode.FLOW_CONTROL_ERROR, "DATA exceeds the stream window")
+        data = unpadded(payload) if flags & PADDED else payload
+        self.consumed(stream, length - len(data))
+        if data:
+            events.append((EventKind.DATA, stream, data))
+        if flags & END_STREAM:
+            self._ended(stream, stream.head, events)
+        elif not data:
+            self._allowances.spend(EMPTY_FRAMES, self._now)
+
+    def consumed(self, stream: Stream, length: int) -> None:
+        """Return ``length`` bytes that the caller has processed to the stream's receive window."""
+        stream.unconsumed += length
+        if stream.unconsumed >= STREAM_WINDOW // 2 and stream.id in self.streams:
+            stream.receive_window += stream.unconsumed
+            self.out.append(frame(WINDOW_UPDATE, 0, stream.id, stream.unconsumed.to_bytes(4, "big")))
+            stream.unconsumed = 0
+
+    def _on_headers(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+        self._check_begun(stream_id, "HEADERS")
+        if flags & PADDED:
+            payload = unpadded(payload)
+        if flags & PRIORITIZED:
+            payload = payload[5:]
+        if flags & END_HEADERS:
+            self._fields(stream_id, flags, payload, events)
+        else:
+            self._block = stream_id, flags, [payload]
+
+    def _on_continuation(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+        if self._block is None:
+            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without HEADERS")
+        _, first_flags, parts = self._block
+        parts.append(payload)
+        if len(parts) > CONTINUATIONS_MAX or sum(map(len, parts)) > HEADER_BLOCK_BYTES_MAX:
+            raise ConnectionFaultError(ErrorCode.ENHANCE_YOUR_CALM, "response header block is too large")
+        if flags & END_HEADERS:
+            self._block = None
+            self._fields(stream_id, first_flags, b"".join(parts), events)
+
+    def _fields(self, stream_id: int, flags: int, block: bytes, events: list[Event]) -> None:
+        fields = self._header_cache.get(block) or self._decode(block)
+        stream: ClientStream | None = self.streams.get(stream_id)
+        if stream is None:
+            return
+        is_last = bool(flags & END_STREAM)
+        if stream.head is None:
+            if b":status" not in fields:
+                raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, "response has no :status header")
+            if fields[b":status"].startswith(b"1") and not is_last:
+                return  # an interim response (RFC 9113, 8.1)
+            stream.head = fields
+            events.append((EventKind.OPENED, stream, fields))
+        elif not is_last:
+            raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, "trailers without END_STREAM")
+        if is_last:
+            self._ended(stream, fields, events)
+
+    def _decode(self, block: bytes) -> Fields:
+        try:
+            fields = dict(self._decoder.decode(block))
+        except (HeaderBlockError, HeaderListTooLargeError) as error:
+            raise ConnectionFaultError(ErrorCode.COMPRESSION_ERROR, str(error)) from error
+        if self._decoder.touched:  # the HPACK dynamic table changed, so cached blocks are stale
+            self._header_cache.clear()
+        elif len(self._header_cache) < REMEMBERED_BLOCKS_MAX and len(block) < FRAME_BYTES_MAX:
+            self._header_cache[block] = fields
+        return fields
+
+    def _ended(self, stream: ClientStream, fields: Fields, events: list[Event]) -> None:
+        incomplete = stream.queue is not None or not stream.half_closed
+        self._drop(stream.id)
+        if incomplete:  # the server will not read the rest of the request
+            self.out.append(frame(RST_STREAM, 0, stream.id, int(ErrorCode.CANCEL).to_bytes(4, "big")))
+        events.append((EventKind.ENDED, stream, fields))
+
+    def _on_rst_stream(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+        if len(payload) != 4:
+            raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "RST_STREAM frame has an invalid length")
+        self._check_begun(stream_id, "RST_STREAM")
+        stream = self._drop(stream_id)
+        if stream is not None:  # a reset may follow a complete response (RFC 9113, 8.1)
+            events.append((EventKind.RESET, stream, int.from_bytes(payload, "big")))
+
+    def _on_settings(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+        super()._on_settings(flags, stream_id, payload, events)
+        self.streams_max = dict(SETTING.iter_unpack(payload)).get(3, self.streams_max)
+
+    def _on_goaway(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+        super()._on_goaway(flags, stream_id, payload, events)
+        last_id, code = int.from_bytes(payload[:4], "big") & WINDOW_MAX, int.from_bytes(payload[4:8], "big")
+        self.going_away = payload[8:].decode(errors="replace") or f"code {code}"
+        for stream in [stream for stream in self.streams.values() if stream.id > last_id]:
+            self._drop(stream.id)
+            events.append((EventKind.RESET, stream, ErrorCode.REFUSED_STREAM))
+
+    def _on_priority(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+        self._allowances.spend(IDLE_FRAMES, self._now)
+
+    def _on_push_promise(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+        raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "received PUSH_PROMISE, but push is disabled")
+
+
+_FRAMES = (
+    ClientConnection._on_data,
+    ClientConnection._on_headers,
+    ClientConnection._on_priority,
+    ClientConnection._on_rst_stream,
+    ClientConnection._on_settings,
+    ClientConnection._on_push_promise,
+    ClientConnection._on_ping,
+    ClientConnection._on_goaway,
+    ClientConnection._on_window_update,
+    ClientConnection._on_continuation,
+)

@@ -1,0 +1,303 @@
+"""
+The sending half of an HTTP/2 connection: responses out, as fast as the peer's windows allow.
+
+Most responses fit the windows and one DATA frame, and leave as constant parts around the body.  What does not
+fit waits on its stream; how much waits is counted, and above a limit new streams are refused: the peer must
+still be read, since its WINDOW_UPDATE is what lets the rest go.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable
+from typing import Any
+
+from twistedetcd.protocols.http2.framing import (
+    DATA,
+    DEFAULT_WINDOW,
+    END_HEADERS,
+    FRAME_BYTES_MAX,
+    HEADERS,
+    QUEUE_OVERHEAD_BYTES,
+    RST_STREAM,
+    TABULATED,
+    WAITING_BYTES_MAX,
+    ErrorCode,
+    Event,
+    EventKind,
+    SendQueue,
+    Stream,
+    WholeResponse,
+    data_start,
+    frame,
+    pack_header,
+    pack_stream_id,
+)
+
+TURN_BYTES_MAX = 1 << 20
+"""Bytes of bodies in ``out``; the rest goes in later turns, so that other streams get their share."""
+_TABLE_SIZE_ZERO = b"\x20"  # RFC 7541, 6.3
+
+
+class Sender:
+    """
+    What a connection sends, and its streams.
+
+    A stream that is not in ``streams`` any more is over: sending on it does nothing.
+
+    Args:
+        streams_max: New streams are refused while there are so many.
+    """
+
+    def __init__(self, streams_max: int) -> None:
+        self.streams: dict[int, Any] = {}
+        """Streams whose response is not complete, oldest first."""
+        self.out: list[bytes | memoryview] = []
+        """Bytes to be written, in order; the owner empties it."""
+        self.out_bytes = 0
+        """Body bytes in ``out``, without those of small responses."""
+        self.drain_begun = False
+        """Whether the peer was told to begin no new streams."""
+        self.draining = False
+        """Whether new streams are refused."""
+        self.answered = False
+        """Whether HEADERS or DATA went out since this was set to false."""
+        self._ready: OrderedDict[int, Any] = OrderedDict()  # streams that wait for the connection only
+        self.send_window = DEFAULT_WINDOW
+        self.waiting_bytes = 0
+        """Response bytes that wait for a window, and an overhead for each stream they wait on."""
+        self.paced_bytes = 0
+        """
+        Those of responses that are made only as the peer reads them: no stream is refused for their sake.
+        """
+        self._streams_max = streams_max
+        self._streams_allowed = streams_max  # 0 while no new stream may begin
+        self._held = False
+        self._table_update_due = False
+
+    def send_headers(self, stream: Stream, block: bytes, end: bool = False) -> None:
+        """Send a header block of at most one frame; with ``end`` it is the response's last."""
+        if stream.id not in self.streams:
+            return
+        if self._table_update_due:
+            # The peer shrank a table that we never use, and wants to see that we know (RFC 9113, 4.3.1).
+            self._table_update_due = False
+            block = _TABLE_SIZE_ZERO + block
+        self.answered = stream.answered = True
+        self.out.append(frame(HEADERS, END_HEADERS | end, stream.id, block))
+        if end:
+            self._drop(stream.id)
+            self._stop_peer(stream)
+
+    def send_data(self, stream: Stream, *parts: bytes) -> int:
+        """
+        Send a part of the body, in one piece or several, as windows allow, keeping the rest.
+
+        Returns:
+            How many bytes of this stream now wait for the peer.
+        """
+        if stream.id not in self.streams:
+            return 0
+        queue = stream.queue
+        if queue is None and len(parts) == 1:
+            size = len(parts[0])
+            if (
+                0 < size <= FRAME_BYTES_MAX
+                and size <= stream.send_window
+                and size <= self.send_window
+                and not self._held
+                and self.out_bytes < TURN_BYTES_MAX
+            ):
+                # A small message of a long stream fits: it need not be queued.
+                stream.send_window -= size
+                self.send_window -= size
+                self.out_bytes += size
+                self.answered = True
+                self.out += (pack_header(size >> 8, size & 0xFF, DATA, 0, stream.id), parts[0])
+                return 0
+        for part in parts:
+            if part:
+                if queue is None:
+                    queue = stream.queue = SendQueue()
+                    self._count_waiting(QUEUE_OVERHEAD_BYTES)
+                queue.parts.append(part)
+                queue.bytes += len(part)
+                self._count_waiting(len(part), stream.paced)
+        return self._pump(stream, queue) if queue is not None else 0
+
+    def send_trailers(self, stream: Stream, block: bytes) -> None:
+        """End the response, once all of its body went out."""
+        if stream.queue is None:
+            self.send_headers(stream, block, end=True)
+        else:
+            stream.queue.trailers = block
+
+    def respond(self, stream: Stream, response: WholeResponse, prefix: bytes, body: bytes) -> None:
+        """
+        Send a whole response: head, ``prefix`` and ``body`` as its data, trailers.
+
+        In the common case, room in both windows and one DATA frame, nothing is copied here.
+        """
+        length = len(prefix) + len(body)
+        if (
+            length > FRAME_BYTES_MAX
+            or length > stream.send_window
+            or length > self.send_window
+            or stream.queue is not None
+            or self._table_update_due
+            or self._held
+        ):
+            self.respond_in_parts(stream, response, prefix, body)
+            return
+        if self.streams.pop(stream.id, None) is None:
+            return
+        self.answered = True
+        self.send_window -= length
+        stream_id = pack_stream_id(stream.id)
+        if length < TABULATED:
+            head_and_data = response.head_and_data[length]
+        else:
+            head_and_data = response.data_follows(length)
+            self.out_bytes += length
+        self.out += (
+            response.start,
+            stream_id,
+            head_and_data,
+            stream_id,
+            prefix,
+            body,
+            response.trailers_start,
+            stream_id,
+            response.trailers,
+        )
+        if not stream.remote_closed:
+            self._stop_peer(stream)
+
+    def respond_in_parts(self, stream: Stream, response: WholeResponse, *parts: bytes) -> None:
+        """As `respond`, with the data in pieces, none of which is copied before its turn comes."""
+        self.send_headers(stream, response.head)
+        length = sum(map(len, parts))
+        if (
+            length <= min(TURN_BYTES_MAX, stream.send_window, self.send_window)
+            and self.out_bytes < TURN_BYTES_MAX
+            and stream.queue is None
+            and not self._held
+            and stream.id in self.streams
+        ):
+            self.send_window -= length
+            self.out_bytes += length
+            self._send_frames(pack_stream_id(stream.id), parts)
+        else:
+            self.send_data(stream, *parts)
+        self.send_trailers(stream, response.trailers)
+
+    def _send_frames(self, stream_id: bytes, parts: Iterable[bytes]) -> None:
+        """Send data, all of which may go now: parts side by side where they fit a frame, larger ones cut."""
+        out = self.out
+        start, room = len(out), FRAME_BYTES_MAX  # of the frame that is being filled
+        out += (b"", stream_id)
+        for part in parts:
+            pieces: Iterable[bytes | memoryview] = (part,)
+            if len(part) > FRAME_BYTES_MAX:
+                view = memoryview(part)
+                others = range(room, len(part), FRAME_BYTES_MAX)
+                pieces = (view[:room], *[view[at : at + FRAME_BYTES_MAX] for at in others])
+            for piece in pieces:
+                length = len(piece)
+                if length > room:
+                    out[start] = data_start(FRAME_BYTES_MAX - room)
+                    start, room = len(out), FRAME_BYTES_MAX
+                    out += (b"", stream_id)
+                out.append(piece)
+                room -= length
+        out[start] = data_start(FRAME_BYTES_MAX - room)
+
+    def reset(self, stream: Stream, code: ErrorCode) -> None:
+        """Give a stream up."""
+        if self._drop(stream.id) is not None:
+            self.out.append(frame(RST_STREAM, 0, stream.id, int(code).to_bytes(4, "big")))
+            self._gave_up(stream.id)
+
+    def hold(self) -> None:
+        """Keep the bodies that `send_data` is given, as the transport does not take what went out before."""
+        self._held = True
+
+    def release(self) -> list[Event]:
+        """Go on after `hold`, or after a turn's share; reports the streams that became WRITABLE."""
+        events: list[Event] = []
+        self._held = False
+        self._resume_all(events)
+        return events
+
+    def _pump(self, stream: Stream, queue: SendQueue) -> int:
+        """Send what waits on a stream as far as the windows allow; returns the bytes left."""
+        while queue.parts and stream.send_window > 0 and self._may_send():
+            self._send_frame(stream, queue)
+        if queue.parts and stream.send_window > 0:
+            self._ready[stream.id] = stream
+        return queue.bytes
+
+    def _may_send(self) -> bool:
+        """Whether the connection takes another DATA frame in this turn."""
+        return self.send_window > 0 and self.out_bytes < TURN_BYTES_MAX and not self._held
+
+    def _send_frame(self, stream: Stream, queue: SendQueue) -> None:
+        """Send one DATA frame from a stream's queue, and the trailers if it was the last."""
+        piece = queue.take(min(FRAME_BYTES_MAX, stream.send_window, self.send_window))
+        stream.send_window -= len(piece)
+        self.send_window -= len(piece)
+        self._count_waiting(-len(piece), stream.paced)
+        self.out_bytes += len(piece)
+        self.answered = True
+        self.out.append(frame(DATA, 0, stream.id, piece))
+        if not queue.parts:
+            stream.queue = None
+            self._ready.pop(stream.id, None)
+            self._count_waiting(-QUEUE_OVERHEAD_BYTES)
+            if queue.trailers is not None:
+                self.send_headers(stream, queue.trailers, end=True)
+
+    def _resume_all(self, events: list[Event]) -> None:
+        """Serve the waiting streams round-robin, one frame each, so that none waits for a whole response."""
+        while self._ready and self._may_send():
+            _, stream = self._ready.popitem(last=False)
+            if stream.send_window <= 0:
+                continue  # its WINDOW_UPDATE makes it ready again
+            self._send_frame(stream, stream.queue)
+            if stream.queue is None:
+                if stream.id in self.streams:
+                    events.append((EventKind.WRITABLE, stream, None))
+            elif stream.send_window > 0:
+                self._ready[stream.id] = stream
+
+    @property
+    def ready(self) -> bool:
+        """Whether a stream could send more, as far as the peer is concerned."""
+        return bool(self._ready) and self.send_window > 0
+
+    def _drop(self, stream_id: int) -> Any:
+        """Forget a stream and what waits on it; returns it, or ``None`` if there is none."""
+        stream = self.streams.pop(stream_id, None)
+        if stream is not None and stream.queue is not None:
+            self._count_waiting(-stream.queue.bytes, stream.paced)
+            self._count_waiting(-QUEUE_OVERHEAD_BYTES)
+            stream.queue = None
+            self._ready.pop(stream_id, None)
+        return stream
+
+    def _gave_up(self, stream_id: int) -> None:
+        """Note a stream that ended here while the peer may still be sending on it."""
+        raise NotImplementedError
+
+    def _stop_peer(self, stream: Stream) -> None:
+        """Tell a peer that is still sending to stop, as the response is complete (RFC 9113, 8.1)."""
+        if not stream.remote_closed:
+            self.out.append(frame(RST_STREAM, 0, stream.id, int(ErrorCode.NO_ERROR).to_bytes(4, "big")))
+            self._gave_up(stream.id)
+
+    def _count_waiting(self, change: int, paced: bool = False) -> None:
+        self.waiting_bytes += change
+        if paced:
+            self.paced_bytes += change
+        refusing = self.draining or self.waiting_bytes - self.paced_bytes > WAITING_BYTES_MAX
+        self._streams_allowed = 0 if refusing else self._streams_max

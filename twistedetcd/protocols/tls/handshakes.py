@@ -1,0 +1,94 @@
+"""Puts TLS before any factory of a port, and reports failed handshakes, each once in a while."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from twisted.internet.interfaces import (
+    IAddress,
+    IOpenSSLServerConnectionCreator,
+    IProtocolFactory,
+    IReactorTime,
+)
+from twisted.internet.protocol import connectionDone
+from twisted.protocols.tls import BufferingTLSTransport, TLSMemoryBIOFactory, TLSMemoryBIOProtocol
+from twisted.python.failure import Failure
+
+from twistedetcd.protocols.log_limit import LogLimiter
+from twistedetcd.protocols.tls.verification import Handshaking, refusal
+from twistedetcd.protocols.writing import send_now
+from twistedetcd.util.log_events import place_of
+
+
+class SecureFactory(TLSMemoryBIOFactory):
+    """
+    Puts TLS before the protocols of another factory.
+
+    Args:
+        creator: Makes `Handshaking` connections, as `ServerTLS` does.
+        wrapped: The other factory.
+        refused: Called with the client's address and the reason, a sentence without a stop, when a handshake
+            did not end well.
+        clock: The reactor's.
+    """
+
+    def __init__(
+        self,
+        creator: IOpenSSLServerConnectionCreator,
+        wrapped: IProtocolFactory,
+        refused: Callable[[str, str], None],
+        clock: IReactorTime,
+    ) -> None:
+        super().__init__(creator, False, wrapped, clock)
+        self.protocol = _SecureProtocol
+        self._refused = refused
+        self._complaints = LogLimiter(clock)
+
+    def buildProtocol(  # type: ignore[override]
+        self, addr: IAddress | None
+    ) -> TLSMemoryBIOProtocol | None:
+        protocol = super().buildProtocol(addr)
+        # The other factory may refuse a connection, and its wrapper does not check that.
+        return None if protocol.wrappedProtocol is None else protocol
+
+    def refused(self, address: Any = None, reason: str = "", *, host: str | None = None) -> None:
+        """
+        Report a failed handshake, unless the same failure was recently reported for the same host.
+
+        Args:
+            address: The client's ``IAddress``, or its host as a string.
+            reason: Why the handshake failed.
+            host: The client's host, instead of ``address``.
+        """
+        host = address if isinstance(address, str) else host
+        if self._complaints.is_new(getattr(address, "host", host or ""), reason):
+            self._refused(place_of(address) if host is None else host, reason)
+
+
+class PromptTLS(BufferingTLSTransport):
+    """
+    TLS that can also write at once.
+
+    What ``write`` is given waits for the next turn of the reactor, to be joined with other small writes, and
+    then for another turn, in which the TCP transport sends.
+    """
+
+    def write_now(self, data: bytes) -> bool:
+        """
+        Write, and return whether nothing waits below.
+
+        Call it only when nothing that ``write`` was given is under way: it would be overtaken.
+        """
+        TLSMemoryBIOProtocol.write(self, data)
+        return send_now(self.transport)
+
+
+class _SecureProtocol(PromptTLS):
+    factory: SecureFactory
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        connection = self.getHandle()
+        super().connectionLost(reason)
+        if isinstance(connection, Handshaking) and not connection.completed:
+            self.factory.refused(self.getPeer(), connection.refused or refusal(reason))

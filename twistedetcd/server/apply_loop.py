@@ -1,0 +1,271 @@
+"""
+Carries out committed entries in order, each exactly once, and answers the clients that wait for them.
+
+Most entries are done at once.  One that changes thousands of keys takes many turns of the reactor: then those
+behind it wait in a backlog, and all readers see the state before it.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from math import inf
+from typing import Any, NamedTuple
+
+from google.protobuf.message import DecodeError
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twistedetcd.apply import request as kinds
+from twistedetcd.apply.request import Request
+from twistedetcd.errors import EtcdError, StoppedError
+from twistedetcd.interfaces import IApplier, Work
+from twistedetcd.raft.errors import InvariantError
+from twistedetcd.raft.types import Entry
+from twistedetcd.server.consensus.proposals import Proposals
+from twistedetcd.server.request_latency import ApplyTimes, SlowRequestLog
+from twistedetcd.server.slices import Slices
+from twistedetcd.server.wait import Waiter
+
+BACKLOG_MAX = 5000  # committed entries that wait to be applied, beyond which requests are refused
+_NOT_DELIVERED = "failed to deliver the response to an applied request"
+
+
+class _Slow(NamedTuple):
+    """An entry that takes many turns."""
+
+    entry: Entry
+    kind: str
+    since: float
+    waiter: Waiter | None
+    until: float
+    """When the waiter's time is up."""
+
+
+class ApplyLoop:
+    """
+    Applies one member's log.
+
+    Args:
+        clock: For the turns of slow entries.
+        proposals: The requests in flight, whose waiters get the results.
+        applier: The outermost applier of the chain.
+        applied: Index and term of the last entry that the backend has applied.
+        times: Records how long entries take.
+        failed: Called when an entry cannot be carried out; the member must stop.
+        late: Told of requests that are answered late.
+
+    Attributes:
+        index: The index of the last applied entry.
+        term: Its term.
+        on_raft_entry: Called with each entry that holds no request, even if the backend has applied it.
+        on_applied: Called after each batch of entries.
+        on_caught_up: Called with index and term after entries that had to wait were applied.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        clock: IReactorTime,
+        proposals: Proposals,
+        applier: IApplier,
+        applied: tuple[int, int],
+        times: ApplyTimes,
+        failed: Callable[[Failure], None],
+        late: SlowRequestLog,
+    ) -> None:
+        self._late = late
+        self._proposals = proposals
+        self.on_raft_entry: list[Callable[[Entry], None]] = []
+        self.on_applied: list[Callable[[], None]] = []
+        self.on_caught_up: list[Callable[[int, int], None]] = []
+        self._failed = failed
+        self._applier = applier
+        self._slices = Slices(clock)
+        self._backlog: deque[Entry] = deque()
+        """Committed entries behind one that takes many turns."""
+        self._slow: _Slow | None = None
+        self._held = False
+        """Whether the store is being replaced; until that is done, committed entries wait in the backlog."""
+        self._stopped = False
+        self.index, self.term = applied
+        self.times = times
+        self.revoking = 0
+        """The lease whose keys the slow entry deletes; 0 for none."""
+
+    def stop(self) -> None:
+        """Carry out nothing more.  What a slow entry did must not be committed; what waits for it fails."""
+        self._stopped = True
+        self._slices.stop()
+
+    @property
+    def behind(self) -> bool:
+        """Whether an entry is half carried out, or the store is being replaced; other entries may wait."""
+        return self._slow is not None or self._held
+
+    @property
+    def full(self) -> bool:
+        """Whether so many entries wait that no more should be proposed."""
+        return len(self._backlog) >= BACKLOG_MAX
+
+    def hold(self) -> None:
+        """Carry out nothing until `go_on`; no entry may be half carried out."""
+        assert self._slow is None, "an entry is half carried out"
+        self._held = True
+
+    def go_on(self, index: int, term: int) -> None:
+        """Go on after an entry whose effects came with another store."""
+        self._held = False
+        self.index, self.term = index, term
+        self._apply_backlog()
+
+    def apply(self, entries: Sequence[Entry]) -> int:
+        """
+        Carry out committed entries.
+
+        Returns:
+            The index of the last one carried out.  After one that takes many turns the others are put off.
+
+        Raises:
+            Exception: An entry cannot be carried out; the member must stop.
+        """
+        if self._slow is None and not self._held:
+            self._check_next(entries[0])
+            self._apply(iter(entries))
+        else:
+            self._backlog.extend(entries)
+        return self.index
+
+    def _check_next(self, entry: Entry) -> None:
+        """Check that no entry is missing before this one: it would be missing for ever."""
+        if entry.index > self.index + 1:
+            raise InvariantError(f"entry {entry.index} is to be applied after entry {self.index}")
+
+    def _apply(self, entries: Iterator[Entry]) -> None:
+        take = self._proposals.take
+        applier = self._applier
+        times = self.times
+        since, kind, count = times.now(), "", 0  # of the entries of one kind that were done last
+        in_time, late = self._late.since(since), list[tuple[float, Any]]()
+        for entry in entries:
+            data = entry.data
+            if entry.type or not data:
+                for apply_raft_entry in self.on_raft_entry:
+                    apply_raft_entry(entry)
+                if entry.index > self.index:
+                    self.index, self.term = entry.index, entry.term
+                continue
+            if entry.index <= self.index:
+                continue  # replayed from the WAL after a restart, but the backend already has its effects
+            proposal = take(data)
+            if proposal is None:
+                request, waiter, until = _decoded(entry), None, inf
+            else:
+                proposed, request, waiter, until = proposal
+                if proposed != data:  # the log decides, not a request that merely has the same id
+                    request = _decoded(entry)
+            if until < in_time:
+                late.append((until, request.message))
+            if request.kind != kind:
+                if count:
+                    since = times.add(kind, since, count)
+                kind, count = request.kind, 0
+            try:
+                response: Any = applier.apply(request, entry)  # another method after some requests
+            except EtcdError as error:
+                since, count = times.add(kind, since, count, refused=1), 0
+                self._refused(entry, waiter, error)
+            except Exception:
+                if waiter is not None:
+                    waiter.fail(StoppedError.code, StoppedError.message)
+                raise
+            else:
+                if type(response) is not bytes:
+                    self._backlog.extend(entries)
+                    if request.kind == kinds.LEASE_REVOKE:
+                        self.revoking = request.message.ID
+                    self._apply_slowly(_Slow(entry, kind, times.now(), waiter, until), response)
+                    break
+                count += 1
+                # Before the reply, since that may have the batch sealed.
+                self.index, self.term = entry.index, entry.term
+                if waiter is not None:
+                    try:
+                        waiter.reply(response)
+                    except Exception:
+                        self._log.failure(_NOT_DELIVERED)
+        if count:
+            times.add(kind, since, count)
+        if late:
+            self._late.tell(times.now(), late)
+        for applied in self.on_applied:
+            applied()
+
+    def _refused(self, entry: Entry, waiter: Waiter | None, error: EtcdError) -> None:
+        """Note an entry that was refused, and so changed nothing, here and on every other member."""
+        self.index, self.term = entry.index, entry.term
+        if waiter is not None:
+            self._deliver(waiter.fail, error.code, error.message)
+        else:
+            self._log.debug("Entry {index} was refused: {error}", index=entry.index, error=error)
+
+    def _deliver(self, notify: Callable[..., None], *outcome: object) -> None:
+        """Notify a waiter. The entry is already applied, so an exception here must not stop the member."""
+        try:
+            notify(*outcome)
+        except Exception:
+            self._log.failure(_NOT_DELIVERED)
+
+    def expire(self, now: float, error: EtcdError) -> None:
+        """Tell what waits for a slow entry that its time is up.  The entry is carried out all the same."""
+        if self._slow is not None:
+            waiter = self._slow.waiter
+            if waiter is not None and self._slow.until <= now:
+                self._slow = self._slow._replace(waiter=None)
+                waiter.fail(error.code, error.message)
+
+    def _apply_slowly(self, slow: _Slow, work: Work[bytes]) -> None:
+        self._slow = slow
+        self._slices.run(work).addCallbacks(self._slowly_applied, self._not_applied).addErrback(self._failed)
+
+    def _slowly_applied(self, response: bytes) -> None:
+        assert self._slow is not None
+        slow = self._slow
+        self.times.add(slow.kind, slow.since, 1, request=_decoded(slow.entry).message)
+        self.index, self.term = slow.entry.index, slow.entry.term
+        if slow.waiter is not None:
+            self._deliver(slow.waiter.reply, response)
+        self._apply_backlog()
+
+    def _not_applied(self, failure: Failure) -> None:
+        assert self._slow is not None
+        slow, error = self._slow, failure.value
+        if not self._stopped and isinstance(error, EtcdError):
+            self.times.add(slow.kind, slow.since, 0, 1, _decoded(slow.entry).message)
+            self._refused(slow.entry, slow.waiter, error)
+            self._apply_backlog()
+            return
+        if slow.waiter is not None:
+            slow.waiter.fail(StoppedError.code, StoppedError.message)
+        if not self._stopped:
+            self._failed(failure)
+
+    def _apply_backlog(self) -> None:
+        self._slow = None
+        self.revoking = 0
+        backlog, self._backlog = self._backlog, deque()
+        if backlog:
+            self._check_next(backlog[0])
+        self._apply(iter(backlog))
+        for caught_up in self.on_caught_up:
+            caught_up(self.index, self.term)
+
+
+def _decoded(entry: Entry) -> Request:
+    """Decode the request of an entry that is replayed, or from another member, or whose client gave up."""
+    try:
+        return kinds.decode(entry.data)
+    except (DecodeError, ValueError) as error:
+        raise ValueError(f"log entry {entry.index} holds no request that this version knows") from error

@@ -1,0 +1,1 @@
+"""The raft driver: admission of requests, proposals, linearizable reads and the Ready loop."""

@@ -1,0 +1,226 @@
+"""Admission of writes and linearizable reads: limits, deadlines, and batching per reactor turn."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from google.protobuf.message import Message
+from twisted.internet.defer import Deferred, fail
+
+from twistedetcd.apply.request import Encoder, Request, decode
+from twistedetcd.apply.txn import Asked
+from twistedetcd.auth.store import ROOT, AuthStore, Caller
+from twistedetcd.errors import EtcdError, NotSupportedForLearnerError, TimeoutError, TooManyRequestsError
+from twistedetcd.raft.types import Entry
+from twistedetcd.server.consensus.proposals import Proposals
+from twistedetcd.server.consensus.readindex import Execute, ReadIndex
+from twistedetcd.server.request_latency import SlowRequestLog
+from twistedetcd.server.storage.quota import Quota
+from twistedetcd.server.wait import Reply, Waiter
+
+PROPOSALS_MAX = 5000
+"""Maximum number of queued proposals; further requests are rejected."""
+WAITING_BYTES_MAX = 64 * 1024 * 1024
+"""Maximum size of the proposals that wait for capacity."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Conditions:
+    """The state of the member that decides whether a request is admitted."""
+
+    quota: Quota
+    auth: AuthStore
+    is_learner: Callable[[], bool]
+    is_overloaded: Callable[[], bool]
+    """Whether the backend or the apply loop is too far behind."""
+    is_leader_lost: Callable[[], bool]
+    """Whether proposals should wait for the next leader."""
+    deadline: Callable[[], float]
+    """Returns the deadline of a request that arrives now."""
+
+
+class Intake:
+    """
+    The entry point for every request that needs raft.
+
+    Args:
+        proposals: Holds the admitted writes.
+        reads: Holds the admitted linearizable reads.
+        encoder: Gives requests their ids.
+        conditions: Decide admission.
+        wake: Schedules a flush to raft for the end of this reactor turn.
+
+    Attributes:
+        closed: The error that all requests get once the member is stopping; ``None`` before.
+    """
+
+    def __init__(
+        self,
+        proposals: Proposals,
+        reads: ReadIndex,
+        encoder: Encoder,
+        conditions: Conditions,
+        wake: Callable[[], None],
+    ) -> None:
+        self.proposals = proposals
+        self.reads = reads
+        self.new_id = encoder.take_id
+        self.wake = wake
+        self.closed: EtcdError | None = None
+        self._encode = encoder.encode
+        self._conditions = conditions
+        self._quota = conditions.quota
+        self._proposals_max = PROPOSALS_MAX
+        self._deadline = 0.0
+        """Shared by the requests of a turn, to save reading the clock for each."""
+        self._learner_reads = False
+        """Whether a learner has admitted a read of its own, so that every read must be checked."""
+
+    def propose(
+        self, kind: str, raw: bytes, message: Asked, waiter: Waiter | None, caller: Caller | None = None
+    ) -> None:
+        """
+        Replicate and apply a request, batched with the others of this turn.
+
+        Args:
+            kind: Its field name in ``InternalRaftRequest``.
+            raw: Its canonical encoding.
+            message: The parsed request.
+            waiter: Receives the outcome, if given.
+            caller: The authenticated user, if authentication is enabled.
+
+        Raises:
+            EtcdError: The request is too large, a queue or the quota is full, or the member is stopping.
+        """
+        if self.closed is not None:
+            raise self.closed
+        data = self._encode(kind, raw, caller)
+        if len(data) > self._quota.entry_bytes_max:
+            self._quota.check(kind, message, len(data))
+        queued = self.proposals.queued
+        if not queued:
+            if self._conditions.is_learner():
+                raise NotSupportedForLearnerError
+            self._proposals_max = PROPOSALS_MAX
+            self._begin_turn()
+        elif len(queued) >= self._proposals_max:
+            raise TooManyRequestsError
+        request = Request(kind, message) if caller is None else Request(kind, message, *caller)
+        self.proposals.add(data, request, waiter, self._deadline)
+
+    def propose_own(self, kind: str, message: Message, waiter: Waiter | None) -> None:
+        """Propose a request of the member itself. No limit applies: WAL replay may have filled the queues."""
+        self.proposals.add(*self._own(kind, message), waiter, self._begin_turn())
+
+    def propose_as_leader(self, kind: str, message: Message, waiter: Waiter | None) -> None:
+        """
+        Propose a request that only the current leader may make; it is never forwarded.
+
+        Raises:
+            EtcdError: This member is not the leader, is overloaded, or is stopping.
+        """
+        if self.closed is not None:
+            raise self.closed
+        if self._conditions.is_overloaded():
+            raise TooManyRequestsError
+        self.proposals.add_as_leader(*self._own(kind, message), waiter, self._begin_turn())
+
+    def _own(self, kind: str, message: Message) -> tuple[bytes, Request]:
+        """Encode a request of the member itself, which acts with root's permissions."""
+        auth = self._conditions.auth
+        caller = Caller(ROOT, auth.revision) if auth.enabled else None
+        request = Request(kind, message) if caller is None else Request(kind, message, *caller)
+        return self._encode(kind, message.SerializeToString(), caller), request
+
+    def adopt(self, entries: Sequence[Entry]) -> None:
+        """
+        Queue forwarded proposals that raft dropped during a leader change.
+
+        The sender never repeats them, so its clients would otherwise time out.
+        """
+        deadline = self._begin_turn()
+        queued = self.proposals.queued
+        size = sum(map(len, queued))
+        for entry in entries:
+            size += len(entry.data)
+            if entry.type or not entry.data or len(queued) >= PROPOSALS_MAX or size > WAITING_BYTES_MAX:
+                return
+            self.proposals.add(entry.data, decode(entry.data), None, deadline)
+
+    def flush(self) -> None:
+        """Pass the queued proposals to raft, which must know a leader."""
+        self.proposals.propose(self._has_capacity)
+
+    def _has_capacity(self) -> bool:
+        if not (self._conditions.is_overloaded() or self._conditions.is_leader_lost()):
+            return True
+        if sum(map(len, self.proposals.queued)) >= WAITING_BYTES_MAX:
+            self._proposals_max = 0
+        return False
+
+    def _begin_turn(self) -> float:
+        self._deadline = self._conditions.deadline()
+        self.wake()
+        return self._deadline
+
+    def read(self, execute: Execute, call: object, request: object, for_learners: bool = False) -> None:
+        """
+        Perform a linearizable read, batched with the others of this turn.
+
+        Args:
+            execute: Called with ``call`` and ``request`` once this member has applied all entries that are
+                committed now.
+            call: Its ``fail`` method is called instead if that does not happen in time.
+            request: Passed to ``execute``.
+            for_learners: Whether a learner may perform the read, because it is not a client's.
+
+        Raises:
+            EtcdError: The member is a learner, or is stopping.
+        """
+        if self.closed is not None:
+            raise self.closed
+        arrived = self.reads.arrived
+        if not arrived or self._learner_reads:
+            if self._conditions.is_learner():
+                if not for_learners:
+                    raise NotSupportedForLearnerError
+                self._learner_reads = True
+            self._begin_turn()
+        arrived.append((execute, call, request, self._deadline))
+
+    def caught_up(self, for_learners: bool = False) -> Deferred[None]:
+        """
+        Wait until this member has applied all entries that are committed now.
+
+        Args:
+            for_learners: Whether a learner may wait too.
+
+        Raises:
+            EtcdError: The wait timed out, or the member is a learner or is stopping.
+        """
+        reached = Reply()
+        try:
+            self.read(Reply.reply, reached, b"", for_learners)
+        except EtcdError as error:
+            return fail(error)
+        return reached.done.addCallback(lambda _: None)
+
+    def expire(self, now: float, error_of: Callable[[float], EtcdError], late: SlowRequestLog) -> None:
+        """Fail the requests whose deadline has passed, and report the writes among them to ``late``."""
+        # A batch may wait for a slow fsync, and requests that join it later need a later deadline.
+        self._deadline = self._conditions.deadline()
+        expired = self.proposals.expire(now, error_of)
+        late.tell(now, [(proposal.deadline, proposal.request.message) for proposal in expired])
+        if self.proposals.queued:
+            self.wake()  # there may be capacity by now
+        self.reads.retry(now, TimeoutError())
+
+    def close(self, error: EtcdError) -> None:
+        """Reject all further requests with ``error``."""
+        self.closed = error
+
+    def fail_all(self, error: EtcdError) -> None:
+        """Fail the requests in flight."""
+        self.proposals.fail_all(error)
+        self.reads.fail_all(error)

@@ -1,0 +1,1 @@
+"""Coordination between members: peers, membership, leadership, versions and capabilities."""

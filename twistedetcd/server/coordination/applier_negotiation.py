@@ -1,0 +1,120 @@
+"""
+The leader has the members agree on the applier links that change results.
+
+All members must begin with a link at the same entry, or their stores would differ.  So links come and go with
+an entry of the log, which the leader proposes once every member was started with the same ones as itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from google.protobuf.message import Message
+from twisted.internet.defer import Deferred, DeferredList, succeed
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+
+from twistedetcd.apply import request as kinds
+from twistedetcd.cluster.members import Cluster, Member
+from twistedetcd.errors import EtcdError
+from twistedetcd.pb.raft_internal_pb2 import AppliersSetRequest
+from twistedetcd.server.coordination.capabilities import has_started
+from twistedetcd.server.coordination.peers import Peers
+from twistedetcd.server.wait import Waiter
+
+LOOK_SECONDS = 2.0
+ANSWER_SECONDS = 1.0
+APPLIERS = "appliers"
+"""Asks a member for the links that it was started with; answered as text."""
+
+
+class ApplierNegotiation:
+    """
+    The leader's part in the applier links.
+
+    Args:
+        clock: For asking again.
+        cluster: The members, and the links that they agreed on.
+        ourselves: This member's id.
+        wanted: The links that this member was started with.
+        peers: Asks the other members.
+        propose: Proposes a request if this member leads; raises `EtcdError` if not.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        clock: IReactorTime,
+        cluster: Cluster,
+        ourselves: int,
+        wanted: str,
+        peers: Peers,
+        propose: Callable[[str, Message, Waiter | None], None],
+    ) -> None:
+        self._clock = clock
+        self._cluster = cluster
+        self._id = ourselves
+        self._wanted = wanted
+        self._peers = peers
+        self._propose = propose
+        self._timer: IDelayedCall | None = None
+        self._term = 0  # of office, as in `Versions`
+        self._told = ""
+        peers.answers[APPLIERS] = lambda body: succeed(wanted.encode())
+
+    def lead(self) -> None:
+        """Begin, since the member leads."""
+        self.stop()
+        self._look()
+
+    def stop(self) -> None:
+        """Stop, since the member does not lead, or not any more."""
+        self._term += 1
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _look(self) -> None:
+        self._timer = None
+        if self._wanted == self._cluster.appliers:
+            return
+        self._timer = self._clock.callLater(LOOK_SECONDS, self._look)
+        others = [member for member in self._cluster.members if member.id != self._id]
+        asked = [self._ask(member.id) for member in others]
+        DeferredList(asked).addCallback(self._answered, others, self._term)
+
+    def _ask(self, number: int) -> Deferred[str | None]:
+        answer = self._peers.ask(number, APPLIERS, b"", ANSWER_SECONDS)
+        return answer.addCallbacks(
+            lambda text: text.decode(), lambda failure: failure.trap(EtcdError) and None
+        )
+
+    def _answered(self, results: list[tuple[bool, Any]], others: list[Member], term: int) -> None:
+        if term != self._term:
+            return
+        differing = [
+            member.name or f"{member.id:x}"
+            for member, (_, links) in zip(others, results, strict=True)
+            if links != self._wanted and (links is not None or has_started(member))
+        ]
+        if differing:
+            self._tell(", ".join(differing))
+            return
+        request = AppliersSetRequest(appliers=self._wanted)
+        try:
+            self._propose(kinds.APPLIERS_SET, request, None)
+        except EtcdError as error:  # the next look proposes it again
+            self._log.debug("The applier links were not proposed: {error}", error=error)
+
+    def _tell(self, differing: str) -> None:
+        if differing != self._told:
+            self._told = differing
+            self._log.warn(
+                "the applier links stay {agreed!r} until all members are started with --applier={wanted!r}; "
+                "these were not, or do not answer: {members}",
+                agreed=self._cluster.appliers,
+                wanted=self._wanted,
+                members=differing,
+            )

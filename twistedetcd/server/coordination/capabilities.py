@@ -1,0 +1,166 @@
+"""
+Tracking of the entry kinds that each member's release can apply, for rolling upgrades.
+
+All releases report the same etcd version, so members ask each other for their capabilities. The first release
+rejects that peer RPC, which identifies it too. The rules for an entry kind that is newer than that release:
+
+1. It is not proposed while a member is known to be too old for it.
+2. Otherwise a quorum is enough, as in etcd: an old member that returns stops at the entry with an error.
+3. The exception is an entry that an old member would misapply silently. That is also blocked by a member that
+   has run but never replied. A member that never started blocks nothing.
+
+To add a kind, list it in `twistedetcd.apply.request.SUPPORTED_KINDS` and await `Capabilities.check` before
+each
+proposal. A new meaning for an existing kind needs its own capability name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from twisted.internet.defer import Deferred, DeferredList, succeed
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twistedetcd.apply import request as kinds
+from twistedetcd.cluster.members import Cluster, Member
+from twistedetcd.errors import Code, EtcdError, NotCapableError
+from twistedetcd.server.coordination.peers import Peers
+
+ANSWER_SECONDS = 1.0
+LEARN_SECONDS = 2.0
+"""Interval at which members of an unknown or older release are asked again."""
+CAPABILITIES = "capabilities"
+"""The peer RPC that returns a member's capabilities, separated by spaces."""
+
+_OURS = frozenset({*kinds.SUPPORTED_KINDS, kinds.ALARM_CHANGE})
+_SILENT = (
+    "has never reported its release, and an earlier one would misapply this request: start it or remove it"
+)
+_EARLIER = "runs an earlier release, which cannot apply this request: upgrade all members first"
+
+
+class SavedReplies(NamedTuple):
+    """Member-local storage for the replies: one line per member, its id in hex and then its capabilities."""
+
+    content: bytes = b""
+    """What was saved before this start."""
+    save: Callable[[bytes], Deferred[None]] = lambda content: succeed(None)
+    """Replaces the saved content."""
+
+
+class Capabilities:
+    """
+    The last reported capabilities of the other members.
+
+    Args:
+        clock: Schedules retries.
+        cluster: The members.
+        ourselves: This member's id.
+        peers: Sends the peer RPCs.
+        saved: Keeps the replies across restarts.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self, clock: IReactorTime, cluster: Cluster, ourselves: int, peers: Peers, saved: SavedReplies
+    ) -> None:
+        self._clock = clock
+        self._cluster = cluster
+        self._id = ourselves
+        self._peers = peers
+        self._save = saved.save
+        self._known: dict[int, frozenset[str]] = {}
+        self._timer: IDelayedCall | None = None
+        try:
+            lines = map(str.split, saved.content.decode().splitlines())
+            self._known = {int(number, 16): frozenset(names) for number, *names in lines}
+        except ValueError as error:
+            self._log.warn("ignoring the damaged capabilities file: {error}", error=str(error))
+        ours = " ".join(sorted(_OURS)).encode()
+        peers.answers[CAPABILITIES] = lambda body: succeed(ours)
+
+    def learn(self) -> None:
+        """Ask members of an unknown or older release, now and at intervals, until there are none."""
+        self.stop()
+        if outdated := [member for member in self._cluster.members if not self._is_current(member)]:
+            self._timer = self._clock.callLater(LEARN_SECONDS, self.learn)
+            for member in outdated:
+                self._ask(member)
+
+    def stop(self) -> None:
+        """Stop asking at intervals."""
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+        self._timer = None
+
+    def check(self, kind: str, silently_misapplied: bool = False) -> Deferred[None]:
+        """
+        Check that an entry may be proposed. Learners count like voters.
+
+        Args:
+            kind: The capability that the entry needs.
+            silently_misapplied: Whether a member without it would diverge instead of stopping.
+
+        Raises:
+            NotCapableError: A member blocks the entry; the message names it.
+        """
+        return Deferred.fromCoroutine(self._check(kind, silently_misapplied))
+
+    async def _check(self, kind: str, silently_misapplied: bool) -> None:
+        asked = {self._id}
+        # Members may be added while others are being asked.
+        while members := [member for member in self._cluster.members if member.id not in asked]:
+            asked.update(member.id for member in members)
+            await DeferredList([self._ask(member) for member in members if self._worth_waiting_for(member)])
+            for member in members:
+                known = self._known.get(member.id)
+                if known is None and silently_misapplied and has_started(member):
+                    raise NotCapableError(f"{_described(member)} {_SILENT}")
+                if known is not None and kind not in known:
+                    raise NotCapableError(f"{_described(member)} {_EARLIER}")
+
+    def _is_current(self, member: Member) -> bool:
+        return member.id == self._id or _OURS.issubset(self._known.get(member.id, ()))
+
+    def _worth_waiting_for(self, member: Member) -> bool:
+        # A connected member is always asked again, because it may have been rolled back.
+        connected = self._peers.active_since(member.id) is not None
+        return connected or (has_started(member) and not self._is_current(member))
+
+    def _ask(self, member: Member) -> Deferred[None]:
+        reply = self._peers.ask(member.id, CAPABILITIES, b"", ANSWER_SECONDS)
+        names = reply.addCallbacks(lambda words: frozenset(words.decode().split()), _rejected)
+        return names.addCallback(self._record, member.id)
+
+    def _record(self, names: frozenset[str] | None, member: int) -> None:
+        if names is None or names == self._known.get(member):
+            return
+        self._known[member] = names
+        lines = [
+            " ".join([f"{number:x}", *sorted(known)]) + "\n"
+            for number, known in self._known.items()
+            if not self._cluster.is_removed(number)
+        ]
+        self._save("".join(lines).encode()).addErrback(self._not_saved)
+
+    def _not_saved(self, failure: Failure) -> None:
+        failure.trap(OSError)
+        self._log.warn("failed to save the capabilities file: {error}", error=failure.getErrorMessage())
+
+
+def has_started(member: Member) -> bool:
+    """Return whether a member has ever run; it publishes its client URLs when it first joins."""
+    return bool(member.client_urls)
+
+
+def _rejected(failure: Failure) -> frozenset[str] | None:
+    failure.trap(EtcdError)
+    return frozenset() if failure.value.code is Code.UNIMPLEMENTED else None  # type: ignore[union-attr]
+
+
+def _described(member: Member) -> str:
+    return f"twistedetcd: member {member.name or format(member.id, 'x')}"

@@ -1,0 +1,84 @@
+"""
+Compares the wall clocks of the members, and warns when they differ.
+
+No member depends on them.  But certificates do, and whoever reads the logs of several machines.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twistedetcd.errors import EtcdError
+from twistedetcd.server.coordination.peers import Peers, read_number
+from twistedetcd.util.log_events import log_event, seconds
+
+LOOK_SECONDS = 30.0
+ANSWER_SECONDS = 1.0
+DRIFT_SECONDS = 1.0
+"""A larger difference is told."""
+TIME = "time"
+"""Asks a member for its wall clock: nanoseconds of Unix time, in eight bytes; older members may not say."""
+
+
+class Clocks:
+    """
+    One member's part.
+
+    Args:
+        clock: For looking at intervals.
+        wall: The wall clock, in seconds of Unix time.
+        peers: Asks the other members.
+        others: Returns the ids of the other members.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        clock: IReactorTime,
+        wall: Callable[[], float],
+        peers: Peers,
+        others: Callable[[], Iterable[int]],
+    ) -> None:
+        self._clock = clock
+        self._wall = wall
+        self._peers = peers
+        self._others = others
+        self._timer: IDelayedCall | None = None
+        peers.answers[TIME] = lambda body: succeed(round(wall() * 1e9).to_bytes(8, "big"))
+
+    def start(self) -> None:
+        """Look, again and again."""
+        self._timer = self._clock.callLater(LOOK_SECONDS, self.start)
+        for member in self._others():
+            asked: Deferred[Any] = self._peers.ask(member, TIME, b"", ANSWER_SECONDS)
+            asked.addCallback(self._answered, member, self._clock.seconds()).addErrback(self._not_answered)
+
+    def stop(self) -> None:
+        """Look no more."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _answered(self, answer: bytes, member: int, asked_at: float) -> None:
+        took = self._clock.seconds() - asked_at
+        # The other clock was read about half way.
+        drift = abs(read_number(answer) / 1e9 - (self._wall() - took / 2))
+        if drift > DRIFT_SECONDS:
+            log_event(
+                self._log.warn,
+                "prober found high clock drift",
+                remote_peer_id=f"{member:x}",
+                clock_drift=seconds(drift),
+                rtt=seconds(took),
+            )
+
+    def _not_answered(self, failure: Failure) -> None:
+        """A member that is away, or of an older version, has no clock to compare with."""
+        failure.trap(EtcdError)

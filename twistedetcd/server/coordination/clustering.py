@@ -1,0 +1,245 @@
+"""A member's place in its cluster: the other members, its own role, the leader, and the cluster version."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import NamedTuple
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from twistedetcd.cluster.members import Cluster, Member
+from twistedetcd.cluster.reconfig import quorum
+from twistedetcd.errors import (
+    ConnectionLostError,
+    EtcdError,
+    LeaderFailedError,
+    NeverProposedError,
+    TimeoutError,
+)
+from twistedetcd.raft.types import NOBODY, ConfState
+from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
+from twistedetcd.server.coordination.capabilities import Capabilities, SavedReplies
+from twistedetcd.server.coordination.fast_failover import FastFailover
+from twistedetcd.server.coordination.membership import Membership
+from twistedetcd.server.coordination.peers import Peers
+from twistedetcd.server.coordination.publishing import AttributePublisher
+from twistedetcd.server.coordination.tick_advance import TickAdvance
+from twistedetcd.server.coordination.transfer import LeadershipTransfer
+from twistedetcd.server.coordination.versions import Versions
+
+
+class Options(NamedTuple):
+    """The settings for coordination between members."""
+
+    identity: Member
+    """This member as its configuration describes it."""
+    version: str
+    """This server's version, as the members of a cluster compare it."""
+    request_timeout_seconds: float
+    election_timeout_seconds: float
+    strict_reconfiguration: bool
+    """``--strict-reconfig-check``."""
+    head_start: bool
+    """``--initial-election-tick-advance``."""
+    appliers: str
+    """The applier plugins that all members must have."""
+    downgrade_check_seconds: float
+    """``--downgrade-check-time``."""
+    saved_capabilities: SavedReplies
+    """Keeps the other members' capabilities across restarts."""
+
+
+class Clustering:
+    """
+    Coordination with the other members: membership, leadership, versions and capabilities.
+
+    Args:
+        clock: A monotonic clock.
+        cluster: The members.
+        node: The raft node.
+        peers: The connections to the other members.
+        options: The settings.
+
+    Attributes:
+        alone: Whether this member is the only voter: then it leads, and need not ask a quorum.
+        learner: Whether this member is a learner.
+        configuration: Raft's, after the last applied entry.  Raft itself may be further: it knows that of a
+            snapshot before the store has it.
+        peers: Connects it with the other members.
+        membership: Changes the members.
+        capabilities: Knows which kinds of entries all members can carry out.
+    """
+
+    def __init__(
+        self, clock: IReactorTime, cluster: Cluster, node: RaftNode, peers: Peers, options: Options
+    ) -> None:
+        identity, intake = options.identity, node.intake
+        self._clock = clock
+        self._id = identity.id
+        self._cluster = cluster
+        self._request_timeout_seconds = options.request_timeout_seconds
+        self._election_timeout_seconds = options.election_timeout_seconds
+        self._led_since = -2 * options.election_timeout_seconds
+        """When it last heard of a new leader."""
+        self._leaderless_since = -inf
+        """If it knows no leader: since when."""
+        self._leaving: IDelayedCall | None = None
+        self._node = node
+        self.alone = self.learner = False
+        self.configuration = ConfState()
+        self.peers = peers
+        self.membership = Membership(
+            clock,
+            cluster,
+            node,
+            peers,
+            options.strict_reconfiguration,
+            options.request_timeout_seconds,
+            self.members_changed,
+        )
+        self.capabilities = Capabilities(clock, cluster, identity.id, self.peers, options.saved_capabilities)
+        cluster.on_published.append(self.capabilities.learn)
+        self._transfer = LeadershipTransfer(
+            clock, cluster, identity.id, self.peers.staying_since, intake.wake
+        )
+        self._versions = Versions(
+            clock,
+            cluster,
+            identity.id,
+            options.version,
+            self.peers,
+            intake.propose_as_leader,
+            options.downgrade_check_seconds,
+        )
+        self._agreement = ApplierNegotiation(
+            clock, cluster, identity.id, options.appliers, self.peers, intake.propose_as_leader
+        )
+        self._publishing = AttributePublisher(clock, identity, cluster, intake.propose_own)
+        self._succession: FastFailover | None = None
+        self._has_head_start = options.head_start
+        self._head_start = TickAdvance(clock, self._heard, lambda: self._lead != NOBODY, node.hasten_election)
+        if node.raft.config.pre_vote:
+            self._succession = FastFailover(node, self._is_connected, lambda: self.configuration.voters)
+            node.on_tick.append(self._succession.tick)
+        node.on_lead.append(self._lead_changed)
+        node.on_leader.append(self._versions.lead)
+        node.on_leader.append(self._agreement.lead)
+        node.on_follower.append(self._versions.stop)
+        node.on_follower.append(self._agreement.stop)
+        node.on_applied.append(self._versions.applied)
+
+    @property
+    def _lead(self) -> int:
+        return self._node.raft.lead
+
+    def start(self) -> None:
+        """Connect to the other members and publish this one, before the raft node starts."""
+        self.peers.start(self._node)
+        self.members_changed()
+        self._publishing.start()
+        if self._has_head_start:
+            self._head_start.start()
+
+    @property
+    def leader_lost(self) -> bool:
+        """Whether proposals had better wait for the next leader; see `FastFailover`."""
+        return self._succession is not None and self._succession.leader_lost
+
+    def _is_connected(self, member: int) -> bool:
+        return self.peers.active_since(member) is not None
+
+    def _heard(self) -> int:
+        return len(self.peers.connected()) - 1
+
+    def transfer_before_stop(self) -> Deferred[None]:
+        """Hand over leadership before a stop; fires when another member leads, or the time for it is up."""
+        return self._transfer.transfer_before_stop(self._node, self._election_timeout_seconds)
+
+    def halt(self) -> None:
+        """Begin nothing more, and fail what waits, since the member stops."""
+        self._head_start.stop()
+        self._publishing.stop()
+        self.capabilities.stop()
+        self._versions.stop()
+        self._agreement.stop()
+        self._transfer.stop()
+        self.membership.fail_all()
+        if self._leaving is not None:
+            self._leaving.cancel()
+            self._leaving = None
+
+    def stop(self) -> Deferred[None]:
+        """Close the connections to other members; fires once none is left."""
+        return self.peers.stop()
+
+    def expire(self, now: float) -> None:
+        """Fail changes of membership whose deadline has passed."""
+        self.membership.expire(now, self.too_late)
+
+    def others(self) -> list[int]:
+        """The ids of the other members."""
+        return [member.id for member in self._cluster.members if member.id != self._id]
+
+    # Leadership.
+
+    def move_leader(self, to: int) -> Deferred[None]:
+        """
+        Hand over leadership.
+
+        Raises:
+            EtcdError: See `LeadershipTransfer.move`.
+        """
+        return self._transfer.move(self._node, to, self._request_timeout_seconds)
+
+    def _lead_changed(self, lead: int) -> None:
+        if lead != NOBODY:
+            self._led_since = self._clock.seconds()
+        else:
+            self._leaderless_since = self._clock.seconds()
+        self._transfer.lead_changed(lead)
+        self._publishing.lead_changed()
+
+    def too_late(self, deadline: float) -> EtcdError:
+        """Return the error for a request not answered by ``deadline`` (upstream's ``parseProposeCtxErr``)."""
+        began, lead = deadline - self._request_timeout_seconds, self._lead
+        if self._led_since - 2 * self._election_timeout_seconds < began < self._led_since:
+            return LeaderFailedError()
+        if lead == NOBODY and self._leaderless_since <= began:
+            return NeverProposedError()
+        connected = self.peers.connected(began)
+        if lead == self._id:
+            lost = len(connected) < quorum(len(self._cluster.members))
+        else:
+            lost = lead != NOBODY and lead not in connected
+        return ConnectionLostError() if lost else TimeoutError()
+
+    # Members.
+
+    def missing(self) -> str:
+        """What the cluster's state lacks for this member to serve clients; empty if nothing."""
+        if not self._publishing.done:
+            return "its name and its URLs for clients are not in the log yet"
+        if not self._cluster.version:
+            return (
+                "it knows no version of the cluster; if others were restored from a snapshot, it has to be "
+                "restored from that, too"
+            )
+        return ""
+
+    def members_changed(self) -> None:
+        """Update this member's role and its peers after a change of membership."""
+        self.alone = self._node.raft.alone
+        self.configuration = self._node.raft.status().configuration
+        ourselves = self._cluster.member(self._id)
+        self.learner = ourselves is not None and ourselves.is_learner
+        self.peers.members_changed()
+        self.capabilities.learn()
+        if self._cluster.is_removed(self._id) and self._leaving is None:
+            # The others must hear first that this is committed.
+            self._leaving = self._clock.callLater(self._election_timeout_seconds, self._leave)
+
+    def _leave(self) -> None:
+        self._leaving = None
+        self.peers.removed()

@@ -1,0 +1,445 @@
+"""
+Carries raft's messages to and from the other members, and questions that members ask each other.
+
+Raft's messages go through the transport as they are.  Only a snapshot does not: raft announces it, and the
+image sent is that of the store at that moment.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from math import inf
+
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from twistedetcd.cluster.members import Cluster, Member
+from twistedetcd.errors import (
+    BadAnswerError,
+    EtcdError,
+    LeaderChangedError,
+    MemberRemovedError,
+    NoLeaderError,
+    NotPrimaryError,
+    StoppedError,
+    TimeoutError,
+    TooManyRequestsError,
+    UnsupportedError,
+)
+from twistedetcd.interfaces import (
+    IImage,
+    IImageSink,
+    IPeerObservatory,
+    IPeerTransport,
+    IRaftReceiver,
+    PeerStatistics,
+)
+from twistedetcd.raft.types import (
+    APPEND_THREAD,
+    APPLY_THREAD,
+    NOBODY,
+    Entry,
+    Message,
+    MessageType,
+    Snapshot,
+)
+from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.storage.snapshot_stats import SnapshotStats
+from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
+from twistedetcd.util.log_events import log_event, seconds
+
+SNAPSHOTS_MAX = 16  # on their way to others at the same time
+AGAIN_SECONDS = 0.5  # after which a member that did not take a snapshot gets the next one,
+AGAIN_SECONDS_MAX = 5.0  # doubled after each one that it does not take, up to this
+CATCH_UP_SECONDS = 30.0  # for a member that got one, before it must have asked for what comes after it
+QUESTIONS_MAX = 1000  # of this member that wait for a leader to ask
+ASK_SECONDS = 1.0  # how long one member may take to answer, before the leader of that moment is asked
+ASK_AGAIN_SECONDS = 0.05
+_AGAIN = {
+    error.message
+    for error in (NoLeaderError, NotPrimaryError, LeaderChangedError, StoppedError, TimeoutError)
+}
+
+PASSED_ON = frozenset({MessageType.PROP, MessageType.READ_INDEX, MessageType.TRANSFER_LEADER})
+"""What a follower sends on to the leader in the name of the member that it has it from."""
+
+LEAVING = "leaving"
+"""Tells a member that the one that asks is about to stop.  Members of the first release do not know it."""
+
+Answer = Callable[[bytes], Deferred[bytes]]
+"""Answers another member's question; raises `EtcdError`, or fails with it, to refuse."""
+
+
+@implementer(IRaftReceiver)
+class Peers:
+    """
+    Connects one member with the others.
+
+    Args:
+        clock: For asking again.
+        transport: Carries the messages.
+        ourselves: This member's id.
+        cluster_id: The cluster's.
+        cluster: The members.
+        wake: Makes sure that what was told to raft is acted upon before this reactor turn ends.
+        hurry: The same for what other members wait for: at once, if that is of use.
+        exchange: Takes and receives database snapshots.
+        lead: Returns the leader's id, 0 for no leader.
+        removed: Called when another member says that this one was removed.
+        vet: Returns a forwarded proposal as it may enter the log, or ``None`` to drop it.
+        request_timeout_seconds: How long the leader is asked.
+
+    Attributes:
+        answers: Answers the questions of other members, by kind.
+        sent: The stores sent to other members, by their ids.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        clock: IReactorTime,
+        transport: IPeerTransport,
+        ourselves: int,
+        cluster_id: int,
+        cluster: Cluster,
+        wake: Callable[[], None],
+        hurry: Callable[[], None],
+        exchange: SnapshotTransfer,
+        lead: Callable[[], int],
+        removed: Callable[[], None],
+        vet: Callable[[Entry], Entry | None],
+        request_timeout_seconds: float,
+    ) -> None:
+        self._clock = clock
+        self._transport = IPeerTransport(transport)
+        self.member_id = ourselves
+        self.cluster_id = cluster_id
+        self._cluster = cluster
+        self._wake = wake
+        self._hurry = hurry
+        self._stepped = False
+        self._lead = lead
+        self._told_removed = removed
+        self._vet = vet
+        self._request_timeout_seconds = request_timeout_seconds
+        self._node: RaftNode | None = None
+        self._exchange = exchange
+        self._known: dict[int, tuple[str, ...]] = {}
+        self._sending = 0
+        self.sent: dict[int, SnapshotStats] = {}
+        self._shipped_since: dict[int, float] = {}
+        self._shipped_at = -inf
+        self._not_taken: dict[int, tuple[float, float]] = {}
+        """Members that did not take the last snapshot: until when they get no other, and the last pause."""
+        self._asking = 0
+        self._leaving: dict[int, float] = {}
+        """Members that said that they stop, and since when each had been connected then."""
+        self._is_leaving = False
+        self._stopped = False
+        self.answers: dict[str, Answer] = {}
+
+    # Life.
+
+    def start(self, node: RaftNode) -> None:
+        """Start listening and dialing, and deliver the received messages to ``node``."""
+        self._node = node
+        self._transport.start(self)
+        self.members_changed()
+
+    def stop(self) -> Deferred[None]:
+        """Close the connections; fires once none is left."""
+        self._stopped = True
+        return self._transport.stop()
+
+    def leave(self) -> None:
+        """
+        Tell the other members that this one is about to stop.
+
+        It still answers its clients, which may take seconds, and meanwhile stays connected.  But no change of
+        membership may count on it for a quorum any more.
+        """
+        self._is_leaving = True
+        for number in () if self._stopped else self._known:
+            self.ask(number, LEAVING, b"", ASK_SECONDS).addErrback(lambda failure: failure.trap(EtcdError))
+
+    def members_changed(self) -> None:
+        """Tell the transport of members that are new, removed, or at other URLs."""
+        members: Mapping[int, Member] = {
+            one.id: one for one in self._cluster.members if one.id != self.member_id
+        }
+        for number in [number for number in self._known if number not in members]:
+            del self._known[number]
+            self._not_taken.pop(number, None)
+            self._transport.remove_peer(number)
+        for number, member in members.items():
+            # One without any stays where it was.  The first release took such an update, so logs may have it.
+            if member.peer_urls and self._known.get(number) != member.peer_urls:
+                self._known[number] = member.peer_urls
+                self._transport.add_peer(number, member.peer_urls)
+
+    def statistics(self) -> Mapping[int, PeerStatistics]:
+        """As `IPeerObservatory.statistics`; empty for a transport that does not count."""
+        if not IPeerObservatory.providedBy(self._transport):
+            return {}
+        found: Mapping[int, PeerStatistics] = self._transport.statistics()
+        return found
+
+    def active_since(self, member: int) -> float | None:
+        """As `IPeerTransport.active_since`."""
+        since: float | None = self._transport.active_since(member)
+        return since
+
+    def staying_since(self, member: int) -> float | None:
+        """As `active_since`, but ``None`` for a member that is about to stop, until it connects again."""
+        since = self.active_since(member)
+        return None if since is None or since == self._leaving.get(member) else since
+
+    def connected(self, since: float = inf) -> set[int]:
+        """
+        This member, and those that it is connected to, without those that are about to stop.
+
+        Args:
+            since: Only those that it has been connected to from then on, without a break.
+        """
+        others = {number: self.staying_since(number) for number in self._known}
+        found = {number for number, at in others.items() if at is not None and at <= since}
+        return found if self._is_leaving else {self.member_id, *found}
+
+    @property
+    def shipping(self) -> bool:
+        """See `twistedetcd.server.consensus.raftnode.Peers`."""
+        return self._sending > 0 or self._clock.seconds() - self._shipped_at < CATCH_UP_SECONDS
+
+    # Messages of raft.
+
+    def send(self, messages: Sequence[Message]) -> None:
+        """
+        See `twistedetcd.server.consensus.raftnode.Peers`; messages to removed members are dropped.
+
+        Messages to unknown members are not: if this member has just joined, or was away, these may be members
+        that it has not heard of yet, even the leader.  The transport knows whether they talk to this one.
+        """
+        known, removed = self._known, self._cluster.is_removed
+        for message in messages:
+            if message.type is MessageType.SNAP or message.to not in known:
+                break
+        else:
+            self._transport.send(messages)
+            return
+        for message in messages:
+            if message.type is MessageType.SNAP:
+                self._send_snapshot(message)
+        messages = [one for one in messages if one.type is not MessageType.SNAP and not removed(one.to)]
+        if messages:
+            self._transport.send(messages)
+
+    def _send_snapshot(self, message: Message) -> None:
+        until, _ = self._not_taken.get(message.to, (-inf, 0.0))
+        too_soon = self._clock.seconds() < until
+        if message.to not in self._known or self._sending >= SNAPSHOTS_MAX or too_soon:
+            self._clock.callLater(0, self._report, message.to, False)
+            return
+        self._sending += 1
+        self._exchange.image().addCallback(self._ship, message).addErrback(self._not_shipped, message)
+
+    def _ship(self, shipment: tuple[Snapshot, IImage], message: Message) -> None:
+        snapshot, image = shipment
+        if self._stopped or message.to not in self._known:
+            image.close()
+            self._shipped(message.to, False)
+            return
+        log_event(
+            self._log.info,
+            "sending database snapshot",
+            snapshot_index=snapshot.index,
+            remote_peer_id=f"{message.to:x}",
+            bytes=image.size_bytes,
+        )
+        self.sent.setdefault(message.to, SnapshotStats()).begin()
+        self._shipped_since[message.to] = self._clock.seconds()
+        self._transport.send_snapshot(message._replace(snapshot=snapshot), image)
+
+    def _not_shipped(self, failure: Failure, message: Message) -> None:
+        if not failure.check(StoppedError):
+            self._log.warn(
+                "No snapshot for member {to}: {error}", to=f"{message.to:x}", error=failure.getErrorMessage()
+            )
+        self._shipped(message.to, False)
+
+    def _shipped(self, member: int, delivered: bool) -> None:
+        self._sending -= 1
+        self._shipped_at = now = self._clock.seconds()
+        if member in self._shipped_since:
+            took = now - self._shipped_since.pop(member)
+            self.sent[member].end(took, delivered)
+            if delivered:
+                log_event(
+                    self._log.info,
+                    "sent database snapshot",
+                    remote_peer_id=f"{member:x}",
+                    took=seconds(took),
+                )
+        if delivered:
+            self._not_taken.pop(member, None)
+        else:
+            _, last = self._not_taken.get(member, (0.0, AGAIN_SECONDS / 2))
+            pause = min(2 * last, AGAIN_SECONDS_MAX)
+            self._not_taken[member] = now + pause, pause
+        self._report(member, delivered)
+
+    def _report(self, member: int, delivered: bool) -> None:
+        if not self._stopped and self._node is not None:
+            self._node.report_snapshot(member, delivered=delivered)
+            self._wake()
+
+    # Messages of the other members.
+
+    def admit(self, sender: int) -> None:
+        """See `IRaftReceiver.admit`."""
+        if self._cluster.is_removed(sender):
+            raise MemberRemovedError
+
+    def receive(self, message: Message) -> None:
+        """See `IRaftReceiver.receive`."""
+        if self._cluster.is_removed(message.sender):
+            if message.type in PASSED_ON:
+                return  # a member that sent it on would take itself for the removed one
+            raise MemberRemovedError
+        if message.to != self.member_id:
+            self._log.warn("Dropped a message for member {to}, which is not this one", to=f"{message.to:x}")
+            return
+        # These senders are a member's own threads to raft; and a snapshot counts only once its image is here.
+        if message.sender in (APPEND_THREAD, APPLY_THREAD) or message.type is MessageType.SNAP:
+            self._log.warn("Dropped a {kind} that no member sends", kind=message.type.name)
+            return
+        if message.type is MessageType.PROP:
+            entries = tuple(filter(None, map(self._vet, message.entries)))
+            if not entries:
+                return
+            message = message._replace(entries=entries)
+        self._step(message)
+
+    def received(self) -> None:
+        """See `IRaftReceiver.received`."""
+        if self._stepped:
+            self._stepped = False
+            self._hurry()
+
+    def _step(self, message: Message) -> None:
+        if self._node is not None and not self._stopped:
+            self._node.step(message)
+            self._stepped = True
+
+    def _arrived(self, message: Message) -> None:
+        self._step(message)
+        self.received()
+
+    def receive_snapshot(self, message: Message) -> IImageSink:
+        """See `IRaftReceiver.receive_snapshot`."""
+        if self._cluster.is_removed(message.sender):
+            raise MemberRemovedError
+        if self._stopped:
+            raise StoppedError
+        if message.to != self.member_id or message.snapshot is None:
+            raise UnsupportedError(f"that is no snapshot for member {self.member_id:x}")
+        return self._exchange.sink(message, self._arrived)
+
+    def unreachable(self, member: int) -> None:
+        """See `IRaftReceiver.unreachable`."""
+        if self._node is not None and not self._stopped:
+            self._node.report_unreachable(member)
+
+    def snapshot_sent(self, member: int, delivered: bool) -> None:
+        """See `IRaftReceiver.snapshot_sent`."""
+        self._shipped(member, delivered)
+
+    def removed(self) -> None:
+        """See `IRaftReceiver.removed`."""
+        if not self._stopped:
+            self._told_removed()
+
+    # Questions.
+
+    def answer(self, sender: int, kind: str, body: bytes) -> Deferred[bytes]:
+        """See `IRaftReceiver.answer`."""
+        if self._stopped:
+            return fail(StoppedError())
+        if kind == LEAVING:
+            since = self.active_since(sender)
+            if since is not None:
+                self._leaving[sender] = since
+            return succeed(b"")
+        answer = self.answers.get(kind)
+        if answer is None:
+            return fail(UnsupportedError(f"this member does not answer {kind!r}"))
+        try:
+            return answer(body)
+        except EtcdError as error:
+            return fail(error)
+
+    def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
+        """As `IPeerTransport.ask`; a question to this very member is answered here."""
+        if member == self.member_id:
+            return self.answer(member, kind, body)
+        asked: Deferred[bytes] = self._transport.ask(member, kind, body, timeout_seconds)
+        return asked
+
+    def ask_leader(self, kind: str, body: bytes, ask_once: bool = False) -> Deferred[bytes]:
+        """
+        Ask the leader; again while there is none, or the member asked does not lead or cannot be reached.
+
+        Args:
+            kind: As for `ask`.
+            body: Likewise.
+            ask_once: Do not ask again after a timeout: what was asked for may have been done.
+
+        Raises:
+            EtcdError: The leader's refusal; `NoLeaderError` or `TimeoutError` if none could be asked.
+            TooManyRequestsError: Too many questions wait already.
+        """
+        if self._asking >= QUESTIONS_MAX:
+            return fail(TooManyRequestsError())
+        self._asking += 1
+        until = self._clock.seconds() + self._request_timeout_seconds
+        return Deferred.fromCoroutine(self._ask_leader(kind, body, until, ask_once)).addBoth(self._asked)
+
+    def _asked(self, result: bytes | Failure) -> bytes | Failure:
+        self._asking -= 1
+        return result
+
+    async def _ask_leader(self, kind: str, body: bytes, until: float, ask_once: bool) -> bytes:
+        last: EtcdError = NoLeaderError()
+        while (left := until - self._clock.seconds()) > 0 and not self._stopped:
+            leader = self._lead()
+            if leader == NOBODY:
+                last = NoLeaderError()
+            else:
+                try:
+                    return await self.ask(leader, kind, body, left if ask_once else min(left, ASK_SECONDS))
+                except EtcdError as error:
+                    if error.message not in _AGAIN or (ask_once and error.message == TimeoutError.message):
+                        raise
+                    last = error
+            await self._pause(min(ASK_AGAIN_SECONDS, left))
+        raise StoppedError if self._stopped else last
+
+    def _pause(self, seconds: float) -> Deferred[None]:
+        pause: Deferred[None] = Deferred()
+        self._clock.callLater(seconds, pause.callback, None)
+        return pause
+
+
+def read_number(data: bytes) -> int:
+    """
+    Read an unsigned number in a question or an answer.
+
+    Raises:
+        BadAnswerError: ``data`` does not have eight bytes.
+    """
+    if len(data) != 8:
+        raise BadAnswerError
+    return int.from_bytes(data, "big")

@@ -1,0 +1,100 @@
+"""Publishes a member's name and client URLs through the log, which tells the others that it has started."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+
+from twistedetcd.apply import request as kinds
+from twistedetcd.cluster.members import Cluster, Member
+from twistedetcd.errors import Code
+from twistedetcd.pb.membership_pb2 import ClusterMemberAttrSetRequest
+from twistedetcd.server.wait import Waiter
+from twistedetcd.util.log_events import log_event
+
+AGAIN_SECONDS = 1.0
+"""
+The pause before the attributes are proposed again, since a proposal may get lost; doubled each time.
+
+It is doubled because a member that takes in a large store cannot see for minutes that they were applied.
+"""
+
+
+class AttributePublisher:
+    """
+    Proposes one member's attributes until they are applied.
+
+    Args:
+        clock: For trying again.
+        identity: The member.
+        cluster: The members as they are known.
+        propose: Proposes a request of the member's own, whether or not there is a leader.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        clock: IReactorTime,
+        identity: Member,
+        cluster: Cluster,
+        propose: Callable[[str, Any, Waiter | None], None],
+    ) -> None:
+        self._clock = clock
+        self._identity = identity
+        self._cluster = cluster
+        self._propose = propose
+        self._timer: IDelayedCall | None = None
+        self._pause_seconds = AGAIN_SECONDS
+        self._stopped = self._told = False
+
+    @property
+    def done(self) -> bool:
+        """Whether the cluster has these attributes."""
+        known = self._cluster.member(self._identity.id)
+        return known is not None and known[3:] == self._identity[3:]
+
+    def start(self) -> None:
+        """Propose the attributes, and again until they are applied."""
+        self._timer = None
+        if self.done:
+            return
+        self._timer = self._clock.callLater(self._pause_seconds, self.start)
+        self._pause_seconds *= 2
+        attributes = ClusterMemberAttrSetRequest(member_ID=self._identity.id)
+        attributes.member_attributes.name = self._identity.name
+        attributes.member_attributes.client_urls.extend(self._identity.client_urls)
+        self._propose(kinds.CLUSTER_MEMBER_ATTR_SET, attributes, self)
+
+    def lead_changed(self) -> None:
+        """Propose again soon: what was sent to the old leader may be lost."""
+        self._pause_seconds = AGAIN_SECONDS
+        if self._timer is not None:
+            self._timer.reset(AGAIN_SECONDS)
+
+    def stop(self) -> None:
+        """Propose nothing more."""
+        self._stopped = True
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def reply(self, message: bytes) -> None:
+        """See `Waiter`.  The request may have changed nothing, if the member was removed; `done` tells."""
+        if self.done and not self._told:
+            self._told = True
+            log_event(
+                self._log.info,
+                "published local member to cluster through raft",
+                local_member_id=f"{self._identity.id:x}",
+                local_member_attributes=f"{{Name:{self._identity.name} ClientURLs:"
+                f"[{' '.join(self._identity.client_urls)}]}}",
+            )
+
+    def fail(self, code: Code, message: str) -> None:
+        """See `Waiter`."""
+        if not self._stopped and not self.done:
+            self._log.warn("Could not publish what this member is called: {reason}", reason=message)

@@ -1,0 +1,364 @@
+"""
+DNS SRV discovery of a cluster's initial members and client endpoints.
+
+All initial members must select the same records; otherwise they bootstrap different clusters.  Lookups are
+left to the system resolver and `twisted.names`.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from ipaddress import ip_address
+from itertools import count
+from types import MappingProxyType
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
+
+from twisted.internet.defer import Deferred, TimeoutError
+from twisted.internet.error import DNSLookupError
+from twisted.internet.interfaces import IResolver
+from twisted.names import dns
+from twisted.names.client import Resolver
+from twisted.names.common import ResolverBase
+from twisted.names.error import (
+    AuthoritativeDomainError,
+    DNSNameError,
+    DomainError,
+    ResolverError,
+)
+from zope.interface import implementer
+
+from twistedetcd.config import Config, address
+from twistedetcd.config.flagtable import parse_url
+from twistedetcd.errors import ConfigError
+from twistedetcd.sockets.resolver import HostResolver
+
+SERVICES = (("etcd-server-ssl", "https"), ("etcd-server", "http"))
+"""The SRV service names for peers, each with its URL scheme."""
+CLIENT_SERVICES = (("etcd-client-ssl", "https"), ("etcd-client", "http"))
+"""The SRV service names for clients, each with its URL scheme."""
+RESOLV_CONF = "/etc/resolv.conf"
+TIMEOUTS_SECONDS = (1, 3, 6)  # for successive attempts of one lookup
+
+_ADDRESSES: Mapping[int, tuple[Any, int]] = {dns.A: (dns.Record_A, 4), dns.AAAA: (dns.Record_AAAA, 6)}
+_FAILURES = (DomainError, ResolverError)
+_NDOTS = re.compile("ndots:[0-9]{1,2}")
+_NO_SUCH_NAME = (DNSNameError, AuthoritativeDomainError)
+
+
+class Place(NamedTuple):
+    """The host and port on which a member listens."""
+
+    host: str
+    port: int
+
+
+class Listed(NamedTuple):
+    """
+    A client endpoint from an SRV record, with its priority and weight (RFC 2782).
+
+    Attributes:
+        scheme: http or https.
+        priority: Endpoints with a higher number are used only if those with lower ones are unreachable.
+        weight: The share of clients among members of one priority.
+    """
+
+    scheme: str
+    host: str
+    port: int
+    priority: int = 0
+    weight: int = 0
+
+
+class _LookupError(Exception):
+    """A DNS lookup failed."""
+
+
+class _NoRecordsError(_LookupError):
+    """A DNS name does not exist, or has no records of the requested type."""
+
+
+async def discover(config: Config, resolver: IResolver) -> Config:
+    """
+    Discover the cluster's initial members from SRV records.
+
+    Call this before `twistedetcd.startup.initial_cluster`, only if ``discovery_srv`` is set and there is no
+    WAL.
+
+    Args:
+        config: This member's configuration.
+        resolver: A `twisted.names` resolver.
+
+    Returns:
+        The configuration with ``initial_cluster`` filled in.  This member's URLs, there and in
+        ``initial_advertise_peer_urls``, use the records' spelling, because every member derives IDs from that
+        text.  ``warnings`` lists skipped records, which other members may have used.
+
+    Raises:
+        ConfigError: No members were found, or this one is not among them.
+    """
+    return await _Discovery(config, resolver).run()
+
+
+async def discover_members(domain: str, name: str, resolver: IResolver) -> list[Listed]:
+    """
+    Discover a cluster's client endpoints from SRV records.
+
+    Args:
+        domain: The value of ``--discovery-srv``.
+        name: The value of ``--discovery-srv-name``.
+        resolver: A `twisted.names` resolver.
+
+    Raises:
+        ConfigError: There are no members.
+    """
+    records = _Records(resolver)
+    found: list[Listed] = []
+    problems: list[str] = []
+    for service, scheme in CLIENT_SERVICES:
+        try:
+            services = await records.services(_record(service, name, domain))
+        except _LookupError as error:
+            problems.append(str(error))
+        else:
+            found += [Listed(scheme, *place, priority, weight) for priority, place, weight in services]
+    if not found:
+        raise ConfigError(f"no members found by --discovery-srv: {'; '.join(problems)}")
+    return found
+
+
+def system_resolver(reactor: Any) -> IResolver:
+    """
+    Return a resolver that uses ``getaddrinfo`` for addresses and the system's name servers for other records.
+
+    Raises:
+        ConfigError: resolv.conf is unreadable or lists no name server.
+    """
+    try:
+        with open(RESOLV_CONF, encoding="ascii", errors="replace") as file:
+            lines = [line.split() for line in file]
+    except OSError as error:
+        raise ConfigError(f"cannot read {RESOLV_CONF}: {error.strerror}") from error
+    servers = [(words[1], dns.PORT) for words in lines if words[:1] == ["nameserver"] and len(words) > 1]
+    if not servers:
+        raise ConfigError(f"{RESOLV_CONF} lists no name server; SRV discovery needs a nameserver line")
+    # Pass the servers explicitly: Twisted would otherwise reread the file every minute.
+    return SystemResolver(
+        reactor, HostResolver(reactor), Resolver(servers=servers, reactor=reactor), Search(lines)
+    )
+
+
+class Search:
+    """
+    Expands unqualified names using the search domains and ``ndots`` option of resolv.conf(5).
+
+    Args:
+        lines: The file's lines, each split into words.
+    """
+
+    def __init__(self, lines: Iterable[Sequence[str]]) -> None:
+        self._domains: Sequence[str] = ()
+        self._dots = 1
+        for key, *words in filter(None, lines):
+            if key in ("search", "domain"):
+                self._domains = words
+            elif key == "options":
+                self._dots = next((int(one[6:]) for one in words if _NDOTS.fullmatch(one)), self._dots)
+
+    def names(self, name: str) -> list[str]:
+        """Return the candidate DNS names for ``name``, in query order."""
+        if name.endswith("."):
+            return [name]
+        longer = [f"{name}.{domain.strip('.')}" for domain in self._domains if domain.strip(".")]
+        return [name, *longer] if name.count(".") >= self._dots else [*longer, name]
+
+
+@implementer(IResolver)
+class SystemResolver(ResolverBase):
+    """
+    A resolver that uses ``getaddrinfo`` for A and AAAA records, and DNS queries for all others.
+
+    Args:
+        reactor: Schedules timeouts.
+        names: Resolves addresses, honouring the hosts file.
+        servers: Queries the name servers.
+        search: Applies search domains to DNS queries; ``getaddrinfo`` does so itself.
+    """
+
+    def __init__(self, reactor: Any, names: HostResolver, servers: Any, search: Search) -> None:
+        super().__init__()
+        self._reactor = reactor
+        self._names = names
+        self._servers = servers
+        self._search = search
+
+    def _lookup(self, name: bytes, cls: int, type: int, timeout: Sequence[int] | None) -> Deferred[Any]:
+        """Dispatch a query by record type; every `IResolver` method calls this."""
+        seconds = timeout or TIMEOUTS_SECONDS
+        if type not in _ADDRESSES:
+            return Deferred.fromCoroutine(self._ask(name.decode(), cls, type, seconds))
+        finding = Deferred.fromCoroutine(self._find(name.decode(), type))
+        return finding.addTimeout(sum(seconds), self._reactor)
+
+    async def _find(self, name: str, type: int) -> Any:
+        record, version = _ADDRESSES[type]
+        found = await self._names.look_up(name)
+        hosts = [host.partition("%")[0] for host in found if ip_address(host).version == version]
+        return [dns.RRHeader(name, type, payload=record(host)) for host in hosts], [], []
+
+    async def _ask(self, name: str, cls: int, type: int, seconds: Sequence[int]) -> Any:
+        missing: Exception | None = None
+        for one in self._search.names(name):
+            try:
+                answer = await self._servers.query(dns.Query(one, type, cls), seconds)
+            except _NO_SUCH_NAME as error:
+                missing = missing or error
+            else:
+                if answer[0]:
+                    return answer
+        if missing is not None:
+            raise missing
+        return [], [], []
+
+
+class _Discovery:
+    def __init__(self, config: Config, resolver: IResolver) -> None:
+        self._config = config
+        self._records = _Records(resolver)
+        self._advertised: dict[Place, str] = {}
+        """This member's advertised URLs, keyed by each address that they resolve to."""
+        self._spelled: dict[str, str] = {}
+        """Maps an advertised URL to its spelling in the matching SRV record."""
+        self._members: dict[str, list[str]] = {}
+        self._names = (name for number in count() if (name := str(number)) != config.name)
+        """Placeholder names for the other members, until they publish their own."""
+        self._missing: list[str] = []
+        """Errors for SRV services that the domain lacks; only one of the two is required."""
+        self._problems: list[str] = []
+
+    async def run(self) -> Config:
+        config = self._config
+        for url in config.initial_advertise_peer_urls:
+            if urlsplit(url).scheme not in ("http", "https"):
+                raise ConfigError(f"--initial-advertise-peer-urls {url}: SRV discovery needs an http(s) URL")
+            try:
+                places = await self._records.places(Place(*address(url)[:2]))
+            except _LookupError as error:
+                raise ConfigError(f"--initial-advertise-peer-urls {url}: {error}") from error
+            self._advertised |= dict.fromkeys(places, url)
+        for service, scheme in SERVICES:
+            await self._add_members(service, scheme)
+        if not self._members:
+            reasons = "; ".join(self._missing + self._problems)
+            raise ConfigError(f"no members found by --discovery-srv: {reasons}")
+        if config.name not in self._members:
+            problems = "".join(f"; {problem}" for problem in self._problems)
+            raise ConfigError(f'cannot find local etcd member "{config.name}" in SRV records{problems}')
+        spelled = {self._spelled.get(url, url) for url in config.initial_advertise_peer_urls}
+        return dataclasses.replace(
+            config,
+            initial_cluster=MappingProxyType(
+                {name: tuple(sorted(urls)) for name, urls in sorted(self._members.items())}
+            ),
+            initial_advertise_peer_urls=tuple(sorted(spelled)),
+            warnings=(*config.warnings, *self._problems),
+        )
+
+    async def _add_members(self, service: str, scheme: str) -> None:
+        """Add the members listed in one service's SRV records, if there are any."""
+        config = self._config
+        name = _record(service, config.discovery_srv_name, config.discovery_srv)
+        try:
+            services = await self._records.services(name)
+        except _NoRecordsError as error:
+            self._missing.append(str(error))
+            return
+        except _LookupError as error:
+            self._problems.append(str(error))
+            return
+        for target in dict.fromkeys(place for _, place, _ in services):
+            try:
+                places = await self._records.places(target)
+            except _LookupError as error:
+                self._problems.append(f"skipping an SRV record of {name}: {error}")
+                continue
+            self._add(name, _url(scheme, target), places)
+
+    def _add(self, name: str, url: str, places: Iterable[Place]) -> None:
+        """Add a discovered peer URL, either as another member or as one of the local member's URLs."""
+        advertised = next((self._advertised[place] for place in places if place in self._advertised), None)
+        if advertised is None:
+            self._members[next(self._names)] = [url]
+        elif urlsplit(advertised).scheme != urlsplit(url).scheme:
+            self._problems.append(
+                f"bootstrap at {url} from DNS for {name} has scheme mismatch with expected peer {advertised}"
+            )
+        else:
+            self._spelled[advertised] = url
+            self._members.setdefault(self._config.name, []).append(url)
+
+
+class _Records:
+    """SRV and address lookups on a resolver, with uniform errors."""
+
+    def __init__(self, resolver: IResolver) -> None:
+        self._resolver: Any = IResolver(resolver)
+
+    async def services(self, name: str) -> list[tuple[int, Place, int]]:
+        """Return the priority, target and weight of each SRV record, in a deterministic order."""
+        records = await self._lookup(self._resolver.lookupService, name, dns.SRV)
+        found = {
+            (each.priority, Place(str(each.target).rstrip("."), each.port), each.weight) for each in records
+        }
+        services = [service for service in sorted(found) if service[1].host]
+        if not services:
+            raise _NoRecordsError(f"there are no SRV records for {name}")
+        return services
+
+    async def places(self, place: Place) -> list[Place]:
+        """Resolve a host and port to all of its IPv4 and IPv6 addresses."""
+        try:
+            return [Place(str(ip_address(place.host)), place.port)]
+        except ValueError:
+            pass  # a hostname, not an IP address
+        places: list[Place] = []
+        problems: list[_LookupError] = []
+        for look_up, kind in (
+            (self._resolver.lookupAddress, dns.A),
+            (self._resolver.lookupIPV6Address, dns.AAAA),
+        ):
+            try:
+                records = await self._lookup(look_up, place.host, kind)
+            except _LookupError as error:
+                problems.append(error)
+            else:
+                places += [Place(str(ip_address(each.address)), place.port) for each in records]
+        if not places:
+            raise problems[0] if problems else _NoRecordsError(f"{place.host} has no address")
+        return places
+
+    async def _lookup(self, look_up: Any, name: str, kind: int) -> list[Any]:
+        """Return a name's DNS records of one type, including those reached through a CNAME."""
+        try:
+            answers, _, _ = await look_up(name, TIMEOUTS_SECONDS)
+        except _NO_SUCH_NAME as error:
+            raise _NoRecordsError(f"error looking up {name}: no such name") from error
+        except TimeoutError as error:
+            raise _LookupError(f"error looking up {name}: timed out") from error
+        except DNSLookupError as error:
+            raise _LookupError(f"error looking up {name}: {' '.join(error.args)}") from error
+        except _FAILURES as error:
+            answer = type(error).__name__
+            raise _LookupError(f"error looking up {name}: the server answered with {answer}") from error
+        return [answer.payload for answer in answers if answer.type == kind]
+
+
+def _record(service: str, name: str, domain: str) -> str:
+    return f"_{service}{f'-{name}' if name else ''}._tcp.{domain}"
+
+
+def _url(scheme: str, place: Place) -> str:
+    host = f"[{place.host}]" if ":" in place.host else place.host
+    return parse_url(f"{scheme}://{host}:{place.port}").geturl()

@@ -1,0 +1,108 @@
+"""The applier links that a member was told to have, and those that its cluster agreed on."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from twisted.logger import Logger
+from zope.interface import implementer
+
+from twistedetcd.apply.chain import Link
+from twistedetcd.apply.request import PlainPut, Request, decode
+from twistedetcd.apply.txn import Transaction
+from twistedetcd.config.plugins import chosen
+from twistedetcd.errors import BackendError, ConfigError, EtcdError, MemberError
+from twistedetcd.interfaces import IApplier, Work
+from twistedetcd.raft.types import Entry
+
+
+class ApplierPlugins:
+    """
+    See `twistedetcd.interfaces.IApplierFactory`.
+
+    Args:
+        spec: As ``--applier``.
+
+    Attributes:
+        wanted: Those of them that change results; the members have to agree on them.
+
+    Raises:
+        ConfigError: There is no plugin of that name, or no such option, or the value is not allowed.
+    """
+
+    def __init__(self, spec: str) -> None:
+        words = spec.split()
+        factories = [chosen("--applier", word) for word in words]
+        self.wanted = " ".join(
+            word for word, (factory, _) in zip(words, factories, strict=True) if factory.changes_results
+        )
+        self._own = [_link(*one) for one in factories if not one[0].changes_results]
+
+    def before_store(self, agreed: str) -> Sequence[Link]:
+        """
+        Return the links of the chain, the outermost first.
+
+        Args:
+            agreed: What the members agreed on, as ``wanted``.
+
+        Raises:
+            MemberError: One of those is not installed here.
+        """
+        try:
+            return [*self._own, *(_link(*chosen("--applier", word)) for word in agreed.split())]
+        except ConfigError as error:
+            raise MemberError(
+                f"all requests of this cluster go through the applier links {agreed!r}, which this member "
+                f"must have, too: {error}"
+            ) from error
+
+
+def _link(factory: Any, options: dict[str, Any]) -> Link:
+    return lambda following: _PluginApplier(factory.name, IApplier(factory.link(following, **options)))
+
+
+@implementer(IApplier)
+class _PluginApplier:
+    """
+    Adapter around a plugin's applier: passes requests as protobuf messages, and names the plugin on failure.
+
+    Args:
+        name: The plugin's name.
+        applier: The plugin's applier.
+    """
+
+    _log = Logger()
+
+    def __init__(self, name: str, applier: IApplier) -> None:
+        self._name = name
+        self._apply = applier.apply
+
+    def apply(self, request: Request, context: Entry) -> Any:
+        message = request.message
+        if isinstance(message, Transaction):
+            request = request._replace(message=decode(context.data).message)
+        elif isinstance(message, PlainPut):
+            request = request._replace(message=message.message())
+        try:
+            result = self._apply(request, context)
+        except (EtcdError, BackendError, MemberError):
+            raise
+        except Exception as error:
+            raise self._failure(request, context, error) from error
+        return result if type(result) is bytes else self._finish(result, request, context)
+
+    def _finish(self, work: Work[bytes], request: Request, entry: Entry) -> Work[bytes]:
+        try:
+            return (yield from work)
+        except (EtcdError, BackendError, MemberError):
+            raise
+        except Exception as error:
+            raise self._failure(request, entry, error) from error
+
+    def _failure(self, request: Request, entry: Entry, error: Exception) -> MemberError:
+        self._log.failure("exception in applier plugin {plugin}", plugin=self._name)
+        return MemberError(
+            f"applier plugin {self._name!r} failed on log entry {entry.index} ({request.kind}): {error!r}; "
+            "fix the plugin and restart the member, which applies the entry again"
+        )

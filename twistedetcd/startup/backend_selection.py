@@ -1,0 +1,424 @@
+"""
+Opens the storage engine that a member was told to use, or that its data directory is of.
+
+An engine has its files beside the raft snapshots, in ``member/snap``, until it is defragmented: then it moves
+into a directory of its own, ``member/snap/store-1`` and so on.  A file, `MARK`, names the engine and that
+directory.
+
+With care: what is removed, and when.  A store goes only once another one has taken its place for good, or
+once the member has found that the other one fits its log.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import re
+import shutil
+import signal
+import sys
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from tempfile import TemporaryDirectory
+from threading import current_thread, main_thread
+from typing import Any, NamedTuple
+
+from twisted.logger import Logger
+
+from twistedetcd.backends.locking import LOCK_FILE, locked
+from twistedetcd.config.plugins import chosen, found
+from twistedetcd.errors import BackendError, MemberError, StoreInDoubtError
+from twistedetcd.files.local import LocalFiles, naming
+from twistedetcd.interfaces import IBackend, IBackendFactory
+from twistedetcd.server.bootstrap import read_mark
+from twistedetcd.server.storage.defragmentation import slices_of
+from twistedetcd.util.log_events import log_event
+
+MARK = "backend"
+_LMDB_FILE = "db.lmdb"
+_log = Logger()
+FREED_BYTES = 8 << 20
+FREED_PAUSE_SECONDS = 0.01
+_PLACE = re.compile(r"store-([1-9][0-9]*)")
+
+
+class Used(NamedTuple):
+    """The engine of a store: its name, and the directory where it is, empty for that of the mark."""
+
+    name: str
+    place: str = ""
+
+
+def open_backend(spec: str, directory: str, free_bytes_max: int = 0) -> IBackend:
+    """
+    Find a storage engine among the plugins and open it.
+
+    Args:
+        spec: Its name, and perhaps a colon and options: ``lmdb:map-bytes=4294967296``.
+        directory: Where it keeps its files.
+        free_bytes_max: With so many free bytes, or more, the store is defragmented first; 0 for never.
+
+    Raises:
+        ConfigError: There is no plugin of that name, or no such option, or the value is not allowed.
+        MemberError: The directory has the store of another engine, or lacks the one that `MARK` names.
+        BackendError: The engine cannot be opened.
+    """
+    factory, options = chosen("--backend", spec)
+    used = engine_of(directory)
+    if used is not None and used.name != factory.name and getattr(factory, "durable", True):
+        raise MemberError(
+            f"the store in {directory} is of the backend {used.name}: start the member with "
+            f"--backend={used.name}, or convert it by twistedetcdutl"
+        )
+    path = os.path.join(directory, "") if used is None else _store_path(directory, used)
+    try:
+        if used is None and getattr(factory, "durable", True):
+            _check_new(directory)
+        backend = _open(factory, path, options)
+        try:
+            if used != _marked(directory) or (used is None and backend.durable):
+                _mark(directory, used or Used(factory.name))
+            free = backend.size_bytes() - backend.size_in_use_bytes()
+            if backend.durable and free_bytes_max and free >= free_bytes_max:
+                log_event(
+                    _log.info, "defragmenting", current_db_size_bytes=backend.size_bytes(), free_bytes=free
+                )
+                backend = defragmented(backend, Replacement(spec, directory))
+        except BaseException:
+            backend.close()
+            raise
+    except OSError as error:
+        raise BackendError(f"cannot open the {factory.name} backend in {directory}: {error}") from error
+    return backend
+
+
+@contextmanager
+def read_backend(directory: str, used: Used) -> Iterator[IBackend]:
+    """
+    Open the store of a stopped member for reading.  This needs no write access to the directory.
+
+    A backend may have to write in order to open a store, for example to recover from a crash.  If the files
+    are not writable, it is then given a copy in the system's temporary directory.
+
+    Args:
+        directory: The member's ``member/snap``.
+        used: The result of `engine_of` for it.
+
+    Raises:
+        ConfigError: The backend is not installed.
+        MemberError: The store is missing.
+        BackendError: The store is in use, or cannot be opened.
+    """
+    factory, _ = chosen("--backend", used.name)
+    path = _store_path(directory, used)
+    with ExitStack() as stack:
+        try:
+            backend = _open_read_only(factory, path)
+            if backend is None:
+                if not _is_writable(path):
+                    path = stack.enter_context(_temporary_copy(path))
+                backend = _open(factory, path, {})
+        except OSError as error:
+            raise BackendError(f"cannot open the {used.name} backend in {directory}: {error}") from error
+        yield stack.enter_context(closing(backend))
+
+
+def _open_read_only(factory: Any, path: str) -> IBackend | None:
+    if not hasattr(factory, "open_read_only"):
+        return None
+    try:
+        return IBackend(factory.open_read_only(path))
+    except BackendError:
+        return None  # An ordinary open either recovers the store or reports the error again.
+
+
+def _is_writable(path: str) -> bool:
+    return all(
+        os.access(os.path.join(parent, name), os.W_OK)
+        for parent, _, names in os.walk(path)
+        for name in (os.curdir, *names)
+    )
+
+
+@contextmanager
+def _temporary_copy(path: str) -> Iterator[str]:
+    """Copy a store, without the raft snapshots and other stores next to it, and without its permissions."""
+    with ExitStack() as stack:
+        if os.path.exists(lock := os.path.join(path, LOCK_FILE)):
+            stack.callback(os.close, locked(lock, path, shared=True))
+        copy = stack.enter_context(TemporaryDirectory(prefix="twistedetcd-"))
+        try:
+            for name in os.listdir(path):
+                if not (_PLACE.fullmatch(name) or name.endswith((".snap", ".snap.db", "lost+found"))):
+                    _copy(os.path.join(path, name), os.path.join(copy, name))
+        except OSError as error:
+            raise BackendError(
+                f"cannot copy the read-only store in {path} to {copy} (set by TMPDIR): {error}"
+            ) from error
+        yield copy
+
+
+def _copy(source: str, target: str) -> None:
+    if os.path.isdir(source):
+        os.mkdir(target)
+        for name in os.listdir(source):
+            _copy(os.path.join(source, name), os.path.join(target, name))
+    else:
+        shutil.copyfile(source, target)
+
+
+def _store_path(directory: str, used: Used) -> str:
+    path = os.path.join(directory, used.place)
+    if not os.path.isdir(path):
+        raise MemberError(f"{os.path.join(directory, MARK)} names the store in {path}, which is not there")
+    return path
+
+
+def _check_new(directory: str) -> None:
+    """Refuse to begin a new store where `MARK` is lost: the next start would remove the one that it named."""
+    for name in os.listdir(directory):
+        if _PLACE.fullmatch(name):
+            raise MemberError(
+                f"{directory} has a store in {name}, but no file {MARK}, which says of which backend it is, "
+                f"such as: lmdb {name}"
+            )
+
+
+def defragmented(backend: IBackend, replacement: Replacement) -> IBackend:
+    """Copy a store that is not in use into a new engine, and return that; blocks until it is done."""
+    copy = replacement.open()
+    try:
+        view = backend.read()
+        try:
+            for batch in slices_of(view):
+                copy.write(batch)
+        finally:
+            view.close()
+    except BaseException:
+        copy.close()
+        replacement.discard()
+        raise
+    with _to_the_end():
+        try:
+            replacement.put_in_place()
+        except BaseException:
+            copy.close()
+            replacement.discard()
+            raise
+        backend.close()
+        replacement.remove_old()
+    return copy
+
+
+@contextmanager
+def _to_the_end() -> Iterator[None]:
+    """Ignore Ctrl-C, which the main thread alone hears of: half of what is done in here would harm."""
+    if current_thread() is not main_thread():
+        yield
+        return
+    before = signal.signal(signal.SIGINT, signal.SIG_IGN)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, before)
+
+
+def engine_of(directory: str) -> Used | None:
+    """
+    Return the engine whose store is in a directory; ``None`` if there is none.
+
+    The first release knows no mark, and has its store in the directory itself, by LMDB.  If a member went
+    back to it, that store is ahead of the marked one.
+    """
+    marked, first = _marked(directory), Used("lmdb")
+    if (
+        marked is not None
+        and marked.place
+        and os.path.exists(os.path.join(directory, _LMDB_FILE))
+        and marked.name in found(IBackendFactory)
+        and _applied(directory, first) > _applied(directory, marked)
+    ):
+        return first
+    return marked
+
+
+def _marked(directory: str) -> Used | None:
+    try:
+        with open(os.path.join(directory, MARK)) as file:
+            name, _, place = file.read().strip().partition(" ")
+    except FileNotFoundError:
+        return Used("lmdb") if os.path.exists(os.path.join(directory, _LMDB_FILE)) else None
+    return Used(name, place)
+
+
+def _applied(directory: str, used: Used) -> int:
+    """The last entry that a store has applied; 0 if it is not there."""
+    path = os.path.join(directory, used.place)
+    if not os.path.isdir(path):
+        return 0
+    with read_backend(directory, used) as backend, closing(backend.read()) as view:
+        index, _, _ = read_mark(view.get)
+        return index
+
+
+def remove_others(directory: str) -> None:
+    """
+    Remove the stores that are not in use; to be called when the one in use is open, and known to fit the log.
+
+    Raises:
+        OSError: It is not certain that the next start finds the one in use.
+    """
+    used = _marked(directory)
+    others = [] if used is None else _others(directory, used.place)
+    if others:
+        _mark(directory, used)  # again, since a sync may have failed after the last time
+        _remove_all(others)
+
+
+class Replacement:
+    """
+    A new, empty engine for a member, of the same kind and with the same options as the one that it has.
+
+    Args:
+        spec: As for `open_backend`.
+        directory: Likewise.
+    """
+
+    def __init__(self, spec: str, directory: str) -> None:
+        self._factory, self._options = chosen("--backend", spec)
+        self._directory = directory
+        self._old = _marked(directory)
+        before = _PLACE.fullmatch(self._old.place) if self._old is not None else None
+        self._place = f"store-{1 + int(before[1]) if before else 1}"
+        self._is_durable = getattr(self._factory, "durable", True)
+        self._is_in_doubt = False
+
+    def open(self) -> IBackend:
+        """
+        Open it.
+
+        Raises:
+            BackendError: The engine cannot be opened.
+            OSError: The disk refused.
+        """
+        path = os.path.join(self._directory, self._place)
+        shutil.rmtree(path, ignore_errors=True)  # of a defragmentation that was broken off
+        os.mkdir(path, 0o700)
+        return _open(self._factory, path, self._options)
+
+    def put_in_place(self) -> None:
+        """
+        Have the next start find it: its content is that of the old one.
+
+        Raises:
+            OSError: The disk refused; the next start finds the old one.
+            StoreInDoubtError: It refused that, too.
+        """
+        if not self._is_durable:
+            return  # nothing of it is found by any start
+        try:
+            _mark(self._directory, Used(self._factory.name, self._place))
+        except BaseException as error:
+            try:
+                _mark(self._directory, self._old)
+            except OSError:
+                self._is_in_doubt = True
+                raise StoreInDoubtError(f"cannot say which store is the right one: {error}") from error
+            raise
+
+    def remove_old(self) -> None:
+        """Remove the files of the one before, which is closed."""
+        if not self._is_durable:
+            self.discard()  # it has made no files
+        elif self._old is not None and self._old.place:
+            _remove_all([os.path.join(self._directory, self._old.place)])
+        else:
+            _remove_all(_beside(self._directory, self._place))
+
+    def discard(self) -> None:
+        """Remove its files, unless a start may look for them."""
+        if not self._is_in_doubt:
+            shutil.rmtree(os.path.join(self._directory, self._place), ignore_errors=True)
+
+
+def _open(factory: Any, path: str, options: dict[str, Any]) -> IBackend:
+    return IBackend(factory.open(path, **options))
+
+
+def _others(directory: str, place: str) -> list[str]:
+    """The paths of what other engines than that in ``place`` have left; not what no engine has made."""
+    places = [name for name in sorted(os.listdir(directory)) if _PLACE.fullmatch(name) and name != place]
+    return [os.path.join(directory, name) for name in places] + (_beside(directory, place) if place else [])
+
+
+def _beside(directory: str, place: str) -> list[str]:
+    """The files of an engine beside the snapshots: of the kind in ``place``, or of one that names them."""
+    names = set(os.listdir(os.path.join(directory, place)))
+    for factory in found(IBackendFactory).values():
+        names.update(getattr(factory, "files", ()))
+    return [os.path.join(directory, name) for name in sorted(names.intersection(os.listdir(directory)))]
+
+
+def _remove_all(paths: Iterable[str]) -> None:
+    """Remove files and directories; what cannot be removed is logged."""
+    for path in paths:
+        try:
+            _remove(path)
+        except OSError as error:
+            _log.warn("A part of another store is left: {error}", error=error)
+
+
+def _remove(path: str) -> None:
+    """
+    Remove a file or a directory tree, without following symbolic links.
+
+    Freeing a gigabyte at once blocks every fsync on that disk for about 300 ms.  A large file is therefore
+    truncated in steps, unless a hard link or an open descriptor still refers to it.
+    """
+    if os.path.islink(path):
+        os.remove(path)
+    elif os.path.isdir(path):
+        for name in os.listdir(path):
+            _remove(os.path.join(path, name))
+        os.rmdir(path)
+    elif (size := os.path.getsize(path)) <= FREED_BYTES or not os.access(path, os.W_OK):
+        os.remove(path)
+    else:
+        with open(path, "r+b", buffering=0) as file:
+            os.remove(path)  # First, so that the file cannot be opened or linked after the check.
+            if _is_last_reference(file.fileno()):
+                for length in range(size - FREED_BYTES, 0, -FREED_BYTES):
+                    file.truncate(length)
+                    time.sleep(FREED_PAUSE_SECONDS)
+
+
+def _is_last_reference(descriptor: int) -> bool:
+    """Return whether it is certain that a file has no name and is not open anywhere else."""
+    if sys.platform != "linux" or os.fstat(descriptor).st_nlink:
+        return False
+    try:
+        # A write lease is granted only on a file without other descriptors; see fcntl(2).  Breaking a lease
+        # sends SIGIO, which would terminate the process, whereas SIGURG is ignored.
+        fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)
+        fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+    except OSError:
+        return False
+    return True
+
+
+def _mark(directory: str, used: Used | None) -> None:
+    """Have the next start find an engine, or none; this is durable when it returns."""
+    path = os.path.join(directory, MARK)
+    if used is None:
+        if os.path.exists(path):
+            os.remove(path)
+    else:
+        descriptor = os.open(f"{path}.tmp", os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+        with naming(path), open(descriptor, "w") as file:
+            file.write(" ".join(used).strip() + "\n")
+            file.flush()
+            os.fsync(file.fileno())
+        os.replace(f"{path}.tmp", path)
+    LocalFiles().sync_directory(directory)

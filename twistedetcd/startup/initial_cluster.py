@@ -1,0 +1,159 @@
+"""
+Determines a new member's identity, when it bootstraps a cluster or joins an existing one.
+
+Initial members independently compute the same IDs from flags that must match on all of them.  A joining
+member must already have been added with its peer URLs, and adopts the ID that the cluster assigned.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from twistedetcd.cluster.member import Member, cluster_id, member_id
+from twistedetcd.cluster.urls import same_places
+from twistedetcd.config import Config
+from twistedetcd.errors import ConfigError, MemberError
+
+
+class JoinInfo(NamedTuple):
+    """A new member's identity, with the membership and ID of its cluster."""
+
+    ourselves: Member
+    """This member, as in ``members``."""
+    members: tuple[Member, ...]
+    """All members, by ascending id."""
+    cluster_id: int
+
+
+def initial_cluster_of(config: Config) -> JoinInfo:
+    """
+    Compute the member and cluster IDs for bootstrapping the cluster given by ``--initial-cluster``.
+
+    Raises:
+        ConfigError: This member is not listed with its advertised URLs, or two members share a URL.
+    """
+    _check_named(config)
+    _check_advertised(config)
+    _check_distinct(config)
+    members = [
+        Member(member_id(urls, config.initial_cluster_token), urls, name=name)
+        for name, urls in config.initial_cluster.items()
+    ]
+    [ourselves] = [member for member in members if member.name == config.name]
+    ids = [member.id for member in members]
+    return JoinInfo(ourselves, tuple(sorted(members)), cluster_id(ids))
+
+
+def check_new(entrance: JoinInfo, members: Sequence[Member]) -> None:
+    """
+    Refuse to bootstrap a member again after it has lost its data, because it may already have voted.
+
+    Args:
+        entrance: This member's identity, from `initial_cluster_of` or `join`.
+        members: The membership reported by a running member.
+
+    Raises:
+        MemberError: This member was part of the cluster before.
+    """
+    ourselves = entrance.ourselves
+    if any(member.id == ourselves.id and member.client_urls for member in members):
+        raise MemberError(
+            f"member {ourselves.id:x} has already been bootstrapped: if its data is lost, remove it from the "
+            "cluster and add it again"
+        )
+
+
+def check_same_cluster(entrance: JoinInfo, members: Sequence[Member], number: int) -> None:
+    """
+    Refuse to bootstrap if the listed peers belong to a different cluster, which would reject this member.
+
+    Args:
+        entrance: This member's identity, from `initial_cluster_of`.
+        members: The members of the running cluster.
+        number: The running cluster's ID.
+
+    Raises:
+        MemberError: The cluster IDs differ.
+    """
+    if number != entrance.cluster_id:
+        raise MemberError(
+            f"cluster ID mismatch: --initial-cluster and --initial-cluster-token define cluster "
+            f"{entrance.cluster_id:x}, but {' '.join(url for one in members for url in one.peer_urls)} "
+            f"belong to cluster {number:x}; use the same values on all initial members"
+        )
+
+
+def join(config: Config, members: Sequence[Member], number: int) -> JoinInfo:
+    """
+    Validate ``--initial-cluster`` against a running cluster and return this member's identity in it.
+
+    Args:
+        config: This member's configuration.  ``--initial-cluster`` must list this member and every started
+            one; unstarted members may have been added since the flag was written.
+        members: The membership reported by a running member, including this member.
+        number: The cluster ID from the same response.
+
+    Raises:
+        ConfigError: ``--initial-cluster`` omits this member or lists a URL twice.
+        MemberError: ``--initial-cluster`` does not match the cluster, or this member has started before.
+    """
+    _check_named(config)
+    _check_distinct(config)
+    names = {member.id: _name_of(member, config.initial_cluster) for member in members}
+    unnamed = [member for member in members if not names[member.id]]
+    more = len(members) - len(config.initial_cluster)
+    if more and (more != len(unnamed) or any(member.name for member in unnamed)):
+        raise MemberError(
+            f"error validating peerURLs: member count is unequal: --initial-cluster names "
+            f"{len(config.initial_cluster)}, the cluster has {len(members)}"
+        )
+    if unnamed and not more:
+        raise MemberError(
+            "error validating peerURLs: PeerURLs: no match found for existing member "
+            f"({unnamed[0].id:x}, [{' '.join(unnamed[0].peer_urls)}])"
+        )
+    matched = [member for member in members if names[member.id] == config.name]
+    if not matched:
+        raise MemberError(f"error validating peerURLs: no member of the cluster is {config.name}")
+    ourselves = matched[0]._replace(name=config.name)
+    joined = [ourselves if member.id == ourselves.id else member for member in members]
+    entrance = JoinInfo(ourselves, tuple(sorted(joined)), number)
+    check_new(entrance, members)
+    return entrance
+
+
+def _name_of(member: Member, cluster: Mapping[str, tuple[str, ...]]) -> str:
+    return next((name for name, urls in cluster.items() if same_places(urls, member.peer_urls)), "")
+
+
+def _check_named(config: Config) -> None:
+    if config.name not in config.initial_cluster:
+        raise ConfigError(f'couldn\'t find local name "{config.name}" in the initial cluster configuration')
+
+
+def _check_distinct(config: Config) -> None:
+    urls = [url for urls in config.initial_cluster.values() for url in urls]
+    if len(set(urls)) < len(urls):
+        raise ConfigError(f"initial cluster {_written(config.initial_cluster)} has duplicate url")
+
+
+def _check_advertised(config: Config) -> None:
+    listed, advertised = config.initial_cluster[config.name], config.initial_advertise_peer_urls
+    if same_places(set(listed), advertised):
+        return
+    only_listed = {config.name: tuple(url for url in listed if url not in advertised)}
+    if only_listed[config.name]:
+        raise ConfigError(
+            f"--initial-cluster has {_written(only_listed)} but missing from "
+            f"--initial-advertise-peer-urls={','.join(advertised)}"
+        )
+    only_advertised = ",".join(url for url in advertised if url not in listed)
+    raise ConfigError(
+        f"--initial-advertise-peer-urls has {only_advertised} but missing from "
+        f"--initial-cluster={_written({config.name: listed})}"
+    )
+
+
+def _written(cluster: Mapping[str, tuple[str, ...]]) -> str:
+    return ",".join(f"{name}={url}" for name, urls in cluster.items() for url in urls)

@@ -1,0 +1,42 @@
+"""
+Structured logging with etcd's message texts, which operators and their tools match.
+
+As in etcd, JSON output has a fixed message and separate fields.  Text logs such as ``twistd.log`` append the
+fields to the message.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+MESSAGE = "etcd_message"
+"""The log event key that holds the message without its fields."""
+
+
+def log_event(emit: Callable[..., None], words: str, **details: object) -> None:
+    """
+    Log a fixed message with structured fields.
+
+    Args:
+        emit: The `twisted.logger.Logger` method for the desired level.
+        words: The message, exactly as etcd logs it; must not contain braces.
+        details: The fields, named with underscores where etcd uses hyphens.
+    """
+    shown = "".join(f" {name}={{{name}}}" for name in details)
+    emit(words + shown, **{MESSAGE: words}, **details)
+
+
+def place(host: str, port: int) -> str:
+    """Format ``host:port`` for logging, with brackets around an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def place_of(address: Any) -> str:
+    """Format a connection's remote address as etcd logs it: ``host:port``, or ``@`` for a Unix socket."""
+    return place(address.host, address.port) if hasattr(address, "host") else "@"
+
+
+def seconds(value: float) -> str:
+    """Format a duration for logging, such as ``1.5s``."""
+    return f"{value:.6g}s"

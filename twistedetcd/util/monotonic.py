@@ -1,0 +1,201 @@
+"""
+Monotonic timers for any reactor.
+
+Twisted schedules everything by the wall clock, including ``callLater(0)``, so setting that clock back an hour
+delays timers by an hour.  The standalone server switches its reactor to the monotonic clock
+(`twistedetcd.tap`).  An application's reactor must not be modified, so an embedded member or a client uses a
+view of it that has its own timers.
+"""
+
+from __future__ import annotations
+
+import time
+from asyncio import AbstractEventLoop
+from collections.abc import Callable
+from functools import partial
+from threading import Event, Thread
+from typing import Any
+
+from twisted.internet.base import ReactorBase
+from twisted.logger import Logger
+
+from twistedetcd.util.timers import TimedCall, Timers
+
+LOOK_SECONDS = 0.1
+"""Interval at which the watchdog thread checks for timers that the reactor has missed."""
+LATE_SECONDS = 0.01
+"""A timer this overdue counts as missed; a reactor iteration usually takes less."""
+
+
+def since_boot() -> float:
+    """
+    Return the seconds since the machine booted.
+
+    Unlike Linux's monotonic clock, this includes time spent suspended.  Use it for deadlines that must not
+    expire later here than on other machines.
+    """
+    return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
+
+
+class LoopWake:
+    """
+    A timer scheduled directly on the asyncio event loop, whose clock is monotonic.
+
+    The asyncio reactor's own timers are unsuitable: one scheduled from within another is compared with the
+    time at which the iteration began.  If the wall clock was set back meanwhile, each new timer is due
+    immediately, which starves the reactor until the clock catches up.
+
+    Args:
+        loop: The event loop.
+        seconds: The delay.
+        function: The callback.
+    """
+
+    def __init__(self, loop: AbstractEventLoop, seconds: float, function: Callable[[], None]) -> None:
+        self._function = function
+        self._handle = loop.call_later(seconds, self._call)
+        self._called = False
+
+    def _call(self) -> None:
+        self._called = True
+        self._function()
+
+    def active(self) -> bool:
+        """Return whether the call is still pending."""
+        return not (self._called or self._handle.cancelled())
+
+    def cancel(self) -> None:
+        """Cancel the call."""
+        self._handle.cancel()
+
+
+class MonotonicTimers(Timers):
+    """
+    Timers that run on a reactor but follow a different clock.
+
+    A reactor timer invokes `run` when the next call is due.  After a wall clock step, that timer fires early,
+    which is harmless, or far too late.  To catch the latter, call `look` periodically from another thread.
+
+    Args:
+        reactor: Runs the calls.
+        seconds: The clock to follow.
+        wake: Schedules a function after a delay; defaults to the reactor's ``callLater``.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        reactor: Any,
+        seconds: Callable[[], float] = time.monotonic,
+        wake: Callable[[float, Callable[[], None]], Any] | None = None,
+    ) -> None:
+        super().__init__()
+        self.seconds = seconds  # type: ignore[method-assign]
+        self._reactor = reactor
+        self._wake = wake or reactor.callLater
+        self._running = False
+        self._wakes: list[tuple[float, Any]] = []
+        """The scheduled reactor wake-ups and their times, with the earliest last."""
+
+    def push(self, call: TimedCall) -> None:
+        super().push(call)
+        if not self._running and (not self._wakes or call.time < self._wakes[-1][0]):
+            self._wake_at(call.time)
+
+    def _wake_at(self, time: float) -> None:
+        seconds = max(0.0, time - self.seconds())
+        self._wakes.append((time, self._wake(seconds, self.run)))
+
+    def run(self) -> None:
+        """Run the calls that are due; any that they schedule wait for a later reactor iteration."""
+        now, newest = self.seconds(), self._made
+        self._running = True
+        while (call := self.take(now, newest)) is not None:
+            try:
+                call.function(*call.arguments, **call.keywords)
+            except BaseException:  # as a reactor does
+                self._log.failure("while handling timed call")
+        self._running = False
+        self._sleep(now)
+
+    def _sleep(self, now: float) -> None:
+        """Discard past wake-ups and schedule one for the next pending call."""
+        wakes = self._wakes
+        while wakes and (wakes[-1][0] <= now or not wakes[-1][1].active()):
+            _, wake = wakes.pop()
+            if wake.active():
+                wake.cancel()  # the reactor is late
+        following = self.next_time
+        if following is not None and (not wakes or following < wakes[-1][0]):
+            self._wake_at(following)
+
+    def look(self) -> None:
+        """Wake the reactor if a timer is overdue.  May be called from any thread."""
+        for due, _, _ in self._heap[:1]:  # a copy, as the heap may change meanwhile
+            # Repeat on every check: the asyncio reactor's callFromThread is a timer too, and can be missed.
+            if due < self.seconds() - LATE_SECONDS and self._reactor.running:
+                self._reactor.callFromThread(self.run)
+
+    def settle(self) -> None:
+        """Cancel all wake-ups of the reactor but the one for the next call."""
+        for _, wake in self._wakes:
+            if wake.active():
+                wake.cancel()
+        self._wakes.clear()
+        self._sleep(self.seconds())
+
+
+def steady(reactor: Any, seconds: Callable[[], float] = time.monotonic) -> tuple[Any, Callable[[], None]]:
+    """
+    Return a view of a reactor whose timers are unaffected by wall clock changes.
+
+    Args:
+        reactor: Any reactor.  It is returned unchanged if it is a fake, or if the monotonic clock is
+            requested and the reactor already uses it.
+        seconds: The clock that timers follow.
+
+    Returns:
+        The reactor to use, and an idempotent cleanup function.  Ports and connections created through the
+        view use its timers too.  An iteration that runs a timer costs about 2 µs extra.
+    """
+    if not isinstance(reactor, ReactorBase) or (seconds is time.monotonic and _is_monotonic(reactor)):
+        return reactor, lambda: None
+    loop = getattr(reactor, "_asyncioEventloop", None)
+    timers = MonotonicTimers(reactor, seconds, wake=None if loop is None else partial(LoopWake, loop))
+    ended = Event()
+
+    def watch() -> None:
+        while not ended.wait(LOOK_SECONDS):  # Event.wait uses the monotonic clock
+            timers.look()
+
+    watcher = Thread(target=watch, name="twistedetcd clock", daemon=True)
+    watcher.start()
+
+    def end() -> None:
+        ended.set()
+        watcher.join()
+        timers.settle()
+
+    return _view(reactor, timers), end
+
+
+def _view(reactor: ReactorBase, timers: Timers) -> Any:
+    """
+    Return a view of ``reactor`` that uses ``timers``.
+
+    The view shares the reactor's ``__dict__``.  Reactor methods called on the view, such as those that set
+    connect timeouts, therefore use the substituted timers.
+    """
+    kind = type(reactor)
+    names = ("seconds", "callLater", "getDelayedCalls")
+    view: Any = object.__new__(type(f"Steady{kind.__name__}", (kind,), {"__slots__": names}))
+    view.__dict__ = reactor.__dict__
+    for name in names:  # slots take precedence over the shared __dict__
+        setattr(view, name, getattr(timers, name))
+    return view
+
+
+def _is_monotonic(reactor: ReactorBase) -> bool:
+    before = time.monotonic()
+    return before <= reactor.seconds() <= time.monotonic()

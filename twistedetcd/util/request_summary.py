@@ -1,0 +1,60 @@
+"""
+Request summaries for logs.
+
+A summary contains keys, names and numbers, but never values, passwords or tokens.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator
+from itertools import islice
+
+from google.protobuf.message import Message
+
+from twistedetcd.util.descriptors import is_repeated
+
+SUBJECTS_MAX = 1000
+"""Maximum number of entries in a request summary, to keep a large transaction's log line readable."""
+_FEW = 10
+_SHOWN = (
+    "key",
+    "range_end",
+    "name",
+    "user",
+    "role",
+    "ID",
+    "lease",
+    "revision",
+    "alarm",
+    "memberID",
+    "permType",
+    "TTL",
+)
+
+
+def subjects(requests: Iterable[Message]) -> Iterator[dict[str, str | int]]:
+    """Yield the fields that are safe to log for each request and each of its nested messages."""
+    messages = list(requests)
+    count = 0
+    while messages and count < SUBJECTS_MAX:
+        message = messages.pop(0)
+        found: dict[str, str | int] = {}
+        for field, value in message.ListFields():
+            if field.message_type is not None:
+                messages += list(value) if is_repeated(field) else [value]
+            elif field.name in _SHOWN:
+                found[field.name] = _text(value) if isinstance(value, bytes) else value
+        if found:
+            count += 1
+            yield found
+
+
+def in_short(requests: Iterable[Message]) -> str:
+    """Return a JSON summary of requests for logging, truncated to ten entries."""
+    return json.dumps(list(islice(subjects(requests), _FEW)))
+
+
+def _text(data: bytes) -> str:
+    """Decode bytes for logging without ambiguity, escaping backslashes and invalid UTF-8."""
+    return data.replace(b"\\", b"\\\\").decode("utf-8", "backslashreplace")

@@ -1,0 +1,159 @@
+"""
+A heap of delayed calls, ordered by time and then by scheduling order.
+
+Subclasses supply the clock and run the calls: `twistedetcd.util.monotonic` for real reactors, and
+`twistedetcd.testing.clock` for simulations.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from heapq import heapify, heappop, heappush
+from math import inf, nextafter
+from typing import Any
+
+from twisted.internet.error import AlreadyCalled, AlreadyCancelled
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from zope.interface import implementer
+
+USELESS_MAX = 50
+"""The timer heap is compacted when stale entries exceed both this number and half of the heap."""
+
+
+@implementer(IDelayedCall)
+class TimedCall:
+    """A delayed call scheduled on `Timers`."""
+
+    __slots__ = ("_timers", "arguments", "function", "keywords", "number", "over", "time")
+
+    def __init__(
+        self,
+        timers: Timers,
+        time: float,
+        function: Callable[..., Any],
+        arguments: tuple[Any, ...],
+        keywords: dict[str, Any],
+    ) -> None:
+        self._timers = timers
+        self.time = time
+        self.function = function
+        self.arguments = arguments
+        self.keywords = keywords
+        self.over: type[Exception] | None = None
+        self.number = 0
+        """The sequence number of this call's current heap entry; entries with other numbers are stale."""
+
+    def __repr__(self) -> str:
+        return f"<call of {self.function} at {self.time}>"
+
+    def getTime(self) -> float:
+        """Return the time at which the call is scheduled to run."""
+        return self.time
+
+    def active(self) -> bool:
+        """Return whether the call is still pending."""
+        return self.over is None
+
+    def cancel(self) -> None:
+        """Cancel the call."""
+        self._check()
+        self.over = AlreadyCancelled
+        self._timers.forget()
+
+    def reset(self, secondsFromNow: float) -> None:
+        """Reschedule the call to run ``secondsFromNow`` seconds from now."""
+        self._move(self._timers.seconds() + secondsFromNow)
+
+    def delay(self, secondsLater: float) -> None:
+        """Postpone the call by ``secondsLater`` seconds."""
+        self._move(self.time + secondsLater)
+
+    def _move(self, time: float) -> None:
+        self._check()
+        sooner = time < self.time
+        self.time = time
+        if sooner:  # a postponed call is requeued lazily by `take`, since some are postponed repeatedly
+            self._timers.push(self)
+            self._timers.forget()
+
+    def _check(self) -> None:
+        if self.over is not None:
+            raise self.over
+
+
+@implementer(IReactorTime)
+class Timers:
+    """A base class for clocks that keeps delayed calls in a min-heap."""
+
+    def __init__(self) -> None:
+        self._heap: list[tuple[float, int, TimedCall]] = []
+        self._made = self._stale = 0
+
+    def seconds(self) -> float:
+        """Return the current time in seconds; subclasses implement this."""
+        raise NotImplementedError
+
+    def callLater(self, delay: float, callable: Callable[..., object], *args: Any, **kw: Any) -> TimedCall:
+        """See `IReactorTime`."""
+        assert delay >= 0, f"negative delay: {delay} seconds"
+        now = self.seconds()
+        time = now + delay
+        if delay and time <= now:
+            time = nextafter(now, inf)  # a nonzero delay must advance the clock despite rounding
+        call = TimedCall(self, time, callable, args, kw)
+        self.push(call)
+        return call
+
+    def getDelayedCalls(self) -> list[TimedCall]:
+        """See `IReactorTime`."""
+        return [call for _, number, call in self._heap if call.over is None and number == call.number]
+
+    def push(self, call: TimedCall) -> None:
+        """Add a heap entry for a call at its scheduled time."""
+        self._made = call.number = self._made + 1
+        heappush(self._heap, (call.time, self._made, call))
+
+    def forget(self) -> None:
+        """Count a stale heap entry, and compact the heap once most entries are stale."""
+        self._stale += 1
+        if self._stale > USELESS_MAX and 2 * self._stale > len(self._heap):
+            self._stale = 0
+            self._heap[:] = [entry for entry in self._heap if _is_live(entry)]
+            heapify(self._heap)
+
+    def take(self, until: float, newest: float = inf) -> TimedCall | None:
+        """
+        Remove and return the next call if it is due; the caller must run it immediately.
+
+        Args:
+            until: The call must be due at or before this time.
+            newest: The highest sequence number to accept, to exclude calls that were scheduled later.
+        """
+        heap = self._heap
+        while heap and heap[0][0] <= until and heap[0][1] <= newest:
+            time, number, call = heappop(heap)
+            if call.over is not None or number != call.number:
+                continue
+            if call.time > time:
+                heappush(heap, (call.time, number, call))
+                continue
+            call.over = AlreadyCalled
+            return call
+        return None
+
+    @property
+    def next_time(self) -> float | None:
+        """The earliest time at which a call may be due; ``None`` if no call is pending."""
+        heap = self._heap
+        while heap and not _is_live(heap[0]):
+            heappop(heap)
+        return heap[0][0] if heap else None
+
+    def clear(self) -> None:
+        """Drop all calls; they may still be cancelled."""
+        self._heap.clear()
+
+
+def _is_live(entry: tuple[float, int, TimedCall]) -> bool:
+    _, number, call = entry
+    return call.over is None and number == call.number

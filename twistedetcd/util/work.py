@@ -1,0 +1,70 @@
+"""
+Cooperative execution of long-running operations.
+
+Reading, deleting or hashing a million keys at once would block the reactor.  Such an operation is a
+generator: each ``next()`` runs one bounded slice, and the generator's return value is the result.  The
+caller decides what runs between slices.  Most operations finish in their first slice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Final, TypeAlias, TypeVar
+
+SLICE_KEYS: Final = 1000
+"""Number of keys read or changed before yielding to the reactor; this takes a few milliseconds."""
+
+SLICE_BYTES: Final = 4 * 1024 * 1024
+"""Bytes of records processed before yielding to the reactor; takes about as long as `SLICE_KEYS` keys."""
+
+T = TypeVar("T")
+Work: TypeAlias = Generator[None, None, T]
+"""
+A long-running task written as a generator, whose return value is the task's result.
+
+Each ``next()`` runs one step, short enough for a reactor iteration.  Close the generator to cancel the task.
+"""
+
+
+class Pace:
+    """
+    A budget of keys that decides when a long-running operation should yield to the reactor.
+
+    All steps of an operation share one budget, so that many small steps also cause a yield.
+    """
+
+    __slots__ = ("_left",)
+
+    def __init__(self) -> None:
+        self._left = SLICE_KEYS
+
+    def tired(self) -> bool:
+        """Return whether the key budget is spent.  If so, it is reset and the caller must ``yield``."""
+        if self._left > 0:
+            return False
+        self._left = SLICE_KEYS
+        return True
+
+    def spend(self, keys: int) -> None:
+        """Charge keys that were read or changed to the budget."""
+        self._left -= keys
+
+
+def finish(work: Work[T]) -> T:
+    """Run a generator-based operation to completion and return its result."""
+    while True:
+        try:
+            next(work)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+
+
+def begin(work: Work[T]) -> T | Work[T]:
+    """Advance a generator-based operation once; return its result if it finished, else the generator."""
+    try:
+        next(work)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    return work
