@@ -229,7 +229,11 @@ class KeepAliveTests(LeaseCase):
         self.patch(lease_module, "RENEWALS_BEGUN_MAX", 3)
         asked: list[Deferred[Any]] = []
         self.member.leases.follow()
-        self.patch(self.member, "ask_leader", lambda kind, body: asked.append(Deferred()) or asked[-1])
+        self.patch(
+            self.member.clustering.peers,
+            "ask_leader",
+            lambda kind, body: asked.append(Deferred()) or asked[-1],
+        )
         self.patch(type(self.member.leases), "here", False)
         call, receiver = self.open()
         self.renew(receiver, 1, 2, 3, 4, 5)

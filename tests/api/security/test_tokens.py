@@ -37,6 +37,7 @@ class TokenCase(SynchronousTestCase):
         self.running.pump(0.2)
         self.member = self.running.member
         auth = self.running.auth
+        auth.on_changed.pop()  # the tests' token providers replace the member's own
         auth.add_user("root", b"", False)
         auth.grant_role("root", "root")
         auth.enable()
