@@ -1,4 +1,4 @@
-"""Makes gRPC methods of handlers that take a parsed message and may raise."""
+"""Adapters that turn request handlers into gRPC methods."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ Handler = Callable[[Call, bytes, Any], None]
 
 class CallMetadata(NamedTuple):
     """
-    What a client's metadata asks for; made once for each distinct header block.
+    Parsed call metadata, built once per distinct header block.
 
     Attributes:
-        require_leader: Whether the member must know a leader.
-        bad_client_version: Whether the client's version is not text.
-        token: Says who calls; ``None`` if nothing does.
-        by_gateway: Whether the client is a gateway, which asks for others.
-        user: Who calls, if that is beyond doubt: an application in the member's process.
+        require_leader: Whether the call fails when the member has no leader.
+        bad_client_version: Whether the client version is invalid UTF-8.
+        token: The auth token, if any.
+        by_gateway: Whether a gateway forwarded the call.
+        user: The trusted user name of an in-process caller.
     """
 
     require_leader: bool
@@ -52,7 +52,7 @@ class CallMetadata(NamedTuple):
 
 
 def terms(request: Request) -> CallMetadata | None:
-    """The terms of a call; ``None`` if its metadata asks for nothing, as is usual."""
+    """Parse a call's metadata; return ``None`` if it has no relevant field."""
     require_leader = request.metadata(b"hasleader") == b"true"
     token = request.metadata(b"token")
     if token is None:
@@ -71,19 +71,12 @@ def terms(request: Request) -> CallMetadata | None:
 
 
 def refuse(call: Any, error: EtcdError) -> None:
-    """Answer a call, or whatever else waits, with an error."""
+    """Fail a call or waiter with an etcd error."""
     call.fail(error.code, error.message)
 
 
 def method(member: EtcdServer, request_class: Any, handle: Handler) -> Method:
-    """
-    Make a unary method.
-
-    Args:
-        member: The member.
-        request_class: The class of its requests.
-        handle: Carries them out.
-    """
+    """Build a unary method that parses the request, checks the metadata and calls ``handle``."""
     parse = request_class.FromString
 
     def unary(call: Call, raw: bytes) -> None:
@@ -104,11 +97,7 @@ def method(member: EtcdServer, request_class: Any, handle: Handler) -> Method:
 
 
 def check_metadata(member: EtcdServer, asked: CallMetadata) -> None:
-    """
-    Raises:
-        InvalidClientAPIVersionError: The client's version is not text.
-        NoLeaderError: The client requires a member that knows a leader, and this one knows none.
-    """
+    """Reject a call whose client version is not UTF-8, or that requires a leader when there is none."""
     if asked.bad_client_version:
         raise InvalidClientAPIVersionError
     if asked.require_leader:
@@ -119,16 +108,16 @@ class _Deaf:
     """The receiver of a call that has ended: it ignores everything."""
 
     def message_received(self, message: bytes) -> None:
-        """Too late."""
+        pass
 
     def half_closed(self) -> None:
-        """Too late."""
+        pass
 
     def cancelled(self) -> None:
-        """Too late."""
+        pass
 
     def writable(self) -> None:
-        """Nothing is sent."""
+        pass
 
 
 DEAF: Receiver = _Deaf()
@@ -136,9 +125,9 @@ DEAF: Receiver = _Deaf()
 
 def unsupported(path: str) -> Method:
     """
-    Make a method that refuses all calls, for one of etcd's that this version does not serve.
+    Build a method that rejects every call as unsupported.
 
-    A call is refused when it begins: some clients end their side of a stream only after the first answer.
+    It fails the call at once, because some clients half-close only after the first response.
     """
 
     def stream(call: Call) -> Receiver:
@@ -175,16 +164,12 @@ def serve(
     member: EtcdServer, call: Call, read: Callable[[], Work[list[bytes]]], requests: Iterable[Message] = ()
 ) -> None:
     """
-    Answer, in parts, with what was read: at once if the first slice of work is enough, else when it is done.
+    Run a read and send its response, synchronously if it completes in one time slice.
 
-    Args:
-        member: The member.
-        call: The client's.
-        read: Begins to read what is asked for; once more, if the answer finds no room (see `Call.again`).
-        requests: What that is, for the log.
+    ``read`` is called again if the response is postponed (see `Call.again`). ``requests`` is for logging.
     """
     if call.done:
-        return  # it was given up while it waited
+        return  # cancelled while waiting
     call.again = partial(serve if member.auth.enabled else _serve_unchecked, member, call, read, requests)
     try:
         response = begin(read())
@@ -210,21 +195,14 @@ def _serve_unchecked(
 
 
 def _give_up(reading: Deferred[Any], told: Callable[[], None] | None) -> None:
-    """Stop reading what nobody waits for any more, and tell whoever was to be told before."""
+    """Cancel an abandoned read, then run the previous cancellation callback."""
     reading.cancel()
     if told is not None:
         told()
 
 
 def answer(call: Call, result: Deferred[Any], reply: Callable[[Any], None] | None = None) -> None:
-    """
-    Answer with the result of a Deferred.
-
-    Args:
-        call: The call to answer.
-        result: Fires with the response, or with a failure, with which the call ends.
-        reply: How a response is sent; `Call.reply` unless given.
-    """
+    """Complete a call from a Deferred, sending a result through ``reply`` (default: `Call.reply`)."""
 
     def failed(failure: Failure) -> None:
         error = failure.value

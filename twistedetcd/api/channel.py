@@ -1,7 +1,7 @@
 """
-The channel of an application to the member in its own process: the methods that gRPC serves, without gRPC.
+The in-process channel to an embedded member: the gRPC methods without a network.
 
-What the application does when it gets an answer is done in the member's turn, so it must not take long there.
+Application callbacks run on the member's reactor and must not block.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _NOTHING = Method(unary=lambda call, message: None)
 
 
 class _Connection(NamedTuple):
-    """What a method may ask of a client's connection; here there is none."""
+    """Placeholder for the connection attributes that handlers read."""
 
     common_name: str | None = None
     peer: Any = None
@@ -50,14 +50,7 @@ class _Queue:
 
 
 class _Answer(Deferred[Any]):
-    """
-    The answer to a call that is not a stream, and what the API's methods use of such a call: one object.
-
-    Args:
-        channel: Its channel.
-        request: As for `_Served`.
-        parse: Makes a message of the answer.
-    """
+    """A unary call that is also the Deferred for its response."""
 
     connection = _Connection()
     on_cancelled: Callable[[], None] | None = None
@@ -100,17 +93,12 @@ class _Answer(Deferred[Any]):
 
 
 class _Direct(Deferred[Any]):
-    """
-    What comes of a get or a put, and what `EtcdServer` uses of a call: one object.
-
-    Attributes:
-        channel: Its channel, which sets it; there is no constructor, since that would cost another call.
-    """
+    """A fast-path get or put and its Deferred. The channel sets ``channel``, saving a constructor call."""
 
     channel: InProcessChannel
 
     def reply(self, message: bytes) -> None:
-        """Take the revision of a put: the store has it until the next entry is applied."""
+        """Fire with the put's revision, which is the store's until the next entry is applied."""
         self.channel.waiting.pop(self, None)
         if not self.called:
             self.callback(self.channel.member.store.revision)  # type: ignore[union-attr]
@@ -122,19 +110,13 @@ class _Direct(Deferred[Any]):
             self.errback(EtcdError.told(code, message))
 
     def end(self) -> None:
-        """End it, since the channel is closed."""
+        """Fail the call because the channel is closed."""
         if not self.called:
             self.errback(StoppedError())
 
 
 class _Served:
-    """
-    What the API's methods use of `twistedetcd.protocols.grpc.calls.Call`.
-
-    Args:
-        request: What the caller says beside its requests.
-        take: Called with each response.
-    """
+    """The server side of an in-process streaming call; passes each response to ``take``."""
 
     connection = _Connection()
     on_cancelled: Callable[[], None] | None = None
@@ -171,7 +153,7 @@ class _Served:
     def _hand_over(self, message: bytes) -> None:
         try:
             self._take(message)
-        except Exception:  # the application's own; the member must not suffer from it
+        except Exception:  # application errors must not reach the member
             self.end(Failure())
 
     def send_prefixed(self, messages: bytes, count: int = 1) -> int:
@@ -189,7 +171,7 @@ class _Served:
         self._finish(Failure(EtcdError.told(code, message)))
 
     def _finish(self, outcome: Failure | None) -> None:
-        """End the call, after the responses that wait."""
+        """End the call once the queued responses are delivered."""
         if not self.done:
             self.done = True
             if self.queue is not None and self.queue.messages:
@@ -198,20 +180,20 @@ class _Served:
                 self.ended.callback(outcome)
 
     def pause(self) -> None:
-        """Do nothing: what the method cannot take is held by its receiver."""
+        """Do nothing: the receiver buffers requests itself."""
 
     def resume(self) -> None:
-        """Do nothing, likewise."""
+        """Do nothing: requests are never paused."""
 
     def go_on(self) -> None:
-        """Hand over what waits."""
+        """Deliver the queued responses."""
         queue, self.queue = self.queue, None
         while queue is not None and queue.messages and self.queue is None and not self.ended.called:
             self._hand_over(queue.messages.popleft())
         if self.ended.called:
             return
         if self.queue is not None and queue is not None:
-            # It was stopped again meanwhile: what is left comes first.
+            # Paused again during delivery: keep the responses in order.
             left = [*queue.messages, *self.queue.messages]
             self.queue.messages = deque(left)
             self.queue.bytes = sum(map(len, left))
@@ -221,7 +203,7 @@ class _Served:
             self.receiver.writable()
 
     def end(self, failure: Failure) -> None:
-        """End the call in the middle."""
+        """Abort the call with a failure."""
         if not self.ended.called:
             self._cancelled(None)
             self.ended.errback(failure)
@@ -236,7 +218,7 @@ class _Served:
 
 
 def _cut(messages: bytes) -> Iterator[bytes]:
-    """The messages, each of which has gRPC's prefix."""
+    """Split length-prefixed gRPC messages."""
     at = 0
     while at < len(messages):
         end = at + 5 + int.from_bytes(messages[at + 1 : at + 5], "big")
@@ -246,7 +228,7 @@ def _cut(messages: bytes) -> Iterator[bytes]:
 
 @implementer(IOpenCall)
 class _OpenCall:
-    """The application's end of a call that lasts."""
+    """The client side of an in-process streaming call."""
 
     def __init__(self, served: _Served, method: Method) -> None:
         self._served = served
@@ -280,19 +262,16 @@ class _OpenCall:
 @implementer(IChannel)
 class InProcessChannel:
     """
-    The channel.
+    A client channel that calls a member's gRPC methods directly.
 
     Args:
-        methods: Those that gRPC serves, by path.
-        clock: For calls that are given a time.
-        user: Whose rights count, once authentication is on.  No password is asked for: who runs the process
-            can read its files, too.
-        member: If nothing is around the methods, the member itself: see `get`.
+        methods: The gRPC methods, by path.
+        clock: Schedules timeouts.
+        user: The user whose permissions apply. No password is needed: the process can read the data files.
+        member: Enables the `get` and `put` fast paths. Omit it if there are interceptors.
 
     Attributes:
-        member: Likewise.
-        closed: See `IChannel`.
-        waiting: The calls that are not answered yet, except those that last.
+        waiting: The unary calls in flight.
     """
 
     def __init__(
@@ -341,11 +320,7 @@ class InProcessChannel:
         return answer if seconds is None else answer.addTimeout(seconds, self._clock, _too_late)
 
     def answer(self, call: _Answer | _Direct, result: Any) -> None:
-        """
-        Tell what came of a call; of one that was answered at once, in the next turn.
-
-        Else a loop of such calls would never let the reactor go on, nor the member that runs on it.
-        """
+        """Deliver a call's result, delaying a synchronous one so that loops cannot starve the reactor."""
         if call in self.waiting:
             del self.waiting[call]
             call.callback(result)
@@ -359,9 +334,9 @@ class InProcessChannel:
 
     def get(self, key: bytes) -> Deferred[KeyValue | None] | None:
         """
-        Read a key without a message on the way, or return ``None`` if that is not possible now.
+        Read a key, or return ``None`` if this fast path is unavailable.
 
-        It takes half the time of a Range, and gives the same, in the same turn.
+        The result and its scheduling match those of Range, at half the cost.
         """
         member = self.member
         if member is None or member.auth.enabled or self.closed or not key:
@@ -376,7 +351,7 @@ class InProcessChannel:
         return found
 
     def put(self, key: bytes, value: bytes, lease: int) -> Deferred[int] | None:
-        """Put a key likewise: give its revision, without a response on the way."""
+        """Put a key and fire with its revision, or return ``None`` if this fast path is unavailable."""
         member = self.member
         if member is None or member.auth.enabled or self.closed or not key:
             return None

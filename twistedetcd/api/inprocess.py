@@ -1,4 +1,4 @@
-"""Calls of the API made in the process, without a client: locks and elections consist of these."""
+"""Internal KV, lease and watch calls, on which locks and elections are built."""
 
 from __future__ import annotations
 
@@ -30,14 +30,7 @@ _DELETES = Options(puts=False)
 
 
 class LocalCalls:
-    """
-    Makes calls on one member, checked and carried out like a client's.
-
-    Args:
-        member: The member.
-        access: Lets callers through.
-        lease: The member's lease calls.
-    """
+    """Makes internal calls that are validated and authorized like a client's."""
 
     _call: Any = None
 
@@ -47,34 +40,24 @@ class LocalCalls:
         self._lease = lease
 
     def of(self, call: Any) -> LocalCalls:
-        """The same in the name of whoever makes a call."""
+        """Return a copy that uses the credentials of ``call``."""
         bound = copy(self)
         bound._call = call
         return bound
 
     def txn(self, request: TxnRequest) -> Deferred[TxnResponse]:
-        """
-        Carry out a transaction.
-
-        Raises:
-            EtcdError: The transaction was refused.
-        """
+        """Execute a transaction; raise `EtcdError` if it is rejected."""
         asked: Any = _Asked(TxnResponse, self._call)
         self._kv.txn(asked, request.SerializeToString(), request)
         answer: Deferred[TxnResponse] = asked.answer
         return answer
 
     async def get(self, request: RangeRequest) -> TxnResponse:
-        """Read by a transaction whose only operation is this read; linearizable."""
+        """Perform a linearizable read as a single-operation transaction."""
         return await self.txn(TxnRequest(success=[RequestOp(request_range=request)]))
 
     async def grant(self, ttl_seconds: int) -> int:
-        """
-        Grant a lease; returns its id.
-
-        Raises:
-            EtcdError: It was refused.
-        """
+        """Grant a lease and return its ID; raise `EtcdError` if it is rejected."""
         request = LeaseGrantRequest(TTL=ttl_seconds)
         asked: Any = _Asked(LeaseGrantResponse, self._call)
         self._lease.grant(asked, request.SerializeToString(), request)
@@ -100,7 +83,7 @@ def _ended(result: Any, watches: Any, watch: Any) -> Any:
 
 
 class _Asked:
-    """A call without a client, made for another call: the answer comes through ``answer``."""
+    """An internal call made on behalf of a client call; ``answer`` fires with the response."""
 
     done = False
     on_cancelled: Callable[[], None] | None = None

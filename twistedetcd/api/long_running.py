@@ -1,8 +1,8 @@
 """
-Calls with one request that may last long, such as Lock, or for ever, such as Observe.
+Long-running calls with a single request, such as Lock and Observe.
 
-To the client most are unary.  They are served as streams, since a connection with a thousand unanswered unary
-calls is not read any more, and its next message may be the Unlock that they wait for.
+Most are unary to the client but are served as streams: a connection with a thousand pending unary calls is no
+longer read, and its next message may be the Unlock that they wait for.
 """
 
 from __future__ import annotations
@@ -25,20 +25,14 @@ Serve = Callable[["LongRunningCall", Any], Coroutine["Deferred[Any]", Any, "byte
 
 class LongRunningCall:
     """
-    One such call: receives the request, and sends the answer.
+    The receiver of a long-running call.
 
-    Args:
-        member: The member.
-        call: The client's.
-        request_class: The class of the request.
-        serve: Carries it out; returns the answer, or ``None`` if the call goes on.
-        needs_leader: Whether it ends when there is no leader.
-        keep_code: Whether errors are sent with their codes.  Upstream's Lock and Election services are
-            clients of its own server, and lose the codes on the way.
+    ``serve`` returns the response, or ``None`` to keep the call open. Without ``keep_code``, errors are sent
+    as UNKNOWN, as in etcd's Lock and Election services.
 
     Attributes:
-        on_gone: Called when the call ended without an answer.
-        on_writable: Called when what was sent has gone out.
+        on_gone: Called when the call ends without a response.
+        on_writable: Called when the send queue has drained.
     """
 
     _log = Logger()
@@ -63,7 +57,6 @@ class LongRunningCall:
         member.streams.add(self.end, "lasting", needs_leader)
 
     def message_received(self, message: bytes) -> None:
-        """Carry out the request."""
         if self._begun:
             self.fail(Code.INTERNAL, "grpc: a request of this kind has one message, another one followed it")
             return
@@ -83,7 +76,7 @@ class LongRunningCall:
             self.call.finish()
 
     def gone_out(self) -> Deferred[None]:
-        """Fires once all that was sent has gone out to the client."""
+        """Return a Deferred that fires when the send queue has drained."""
         gone_out: Deferred[None] = Deferred()
         self.on_writable = lambda: None if gone_out.called else gone_out.callback(None)
         return gone_out
@@ -115,16 +108,13 @@ class LongRunningCall:
         self.fail(error.code, error.message)
 
     def half_closed(self) -> None:
-        """The client will send no more."""
         if not self._begun:
             self.fail(Code.INTERNAL, "EOF")
 
     def cancelled(self) -> None:
-        """The client has gone."""
         self._gone()
 
     def writable(self) -> None:
-        """What was sent has gone out."""
         self.on_writable()
 
     def _gone(self) -> None:
@@ -134,7 +124,7 @@ class LongRunningCall:
 
 
 def lasting(member: EtcdServer, request_class: Any, serve: Serve, keep_code: bool = False) -> Method:
-    """A method whose calls may last; see `LongRunningCall`."""
+    """Build a method whose calls are served by `LongRunningCall`."""
 
     def stream(call: Call) -> Receiver:
         asked = call.request.terms

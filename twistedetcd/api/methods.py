@@ -1,4 +1,4 @@
-"""Every gRPC method by its path: those that are served, and a clear refusal for the others."""
+"""The gRPC method table, including rejections for unsupported methods."""
 
 from __future__ import annotations
 
@@ -45,11 +45,11 @@ def methods(
     Args:
         member: The member.
         txn_operations_max: ``--max-txn-ops``.
-        watch_options: Numbers for the watch service; ``None`` for the usual ones.
+        watch_options: Watch service settings; ``None`` for the defaults.
         changeable: Whether the membership may be changed.
-        identity: Tells who makes a call; simple tokens do unless it is given.
-        passwords: Hashes them; in this thread unless given.
-        links: Put around each call, the outermost first.
+        identity: Identifies callers; uses simple tokens by default.
+        passwords: The password hasher; runs in the calling thread by default.
+        links: Call interceptors, outermost first.
     """
     access = Access(member, identity or Identity(member.auth, SimpleTokens(member)))
     lease = LeaseAPI(member, access)

@@ -1,8 +1,7 @@
 """
-etcdserverpb.Auth: users, roles, and logging in.
+etcdserverpb.Auth: users, roles and authentication.
 
-While there are no users, authentication is off.  Clients that were given a user name log in first; told that
-authentication is not enabled, they go on without a token.
+Clients with credentials call Authenticate first, and continue without a token if authentication is disabled.
 """
 
 from __future__ import annotations
@@ -34,18 +33,11 @@ from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import Reply
 
 _ALL_KEYS = Permission(permType=Permission.READWRITE, range_end=b"\0")
-"""What the role root may do, as etcd shows it."""
+"""The root role's permission, as etcd reports it."""
 
 
 class AuthAPI:
-    """
-    The authentication calls of one member.
-
-    Args:
-        member: The member.
-        access: Lets callers through.
-        passwords: Hashes passwords.
-    """
+    """The Auth service."""
 
     _log = Logger()
 
@@ -56,7 +48,6 @@ class AuthAPI:
         self._passwords = passwords
 
     def methods(self) -> dict[str, Method]:
-        """By name."""
         pb = rpc_pb2
         return {
             "Authenticate": method(self._member, pb.AuthenticateRequest, self.authenticate),
@@ -87,7 +78,6 @@ class AuthAPI:
     # Logging in.
 
     def authenticate(self, call: Call, raw: bytes, request: Any) -> None:
-        """Authenticate."""
         answer(call, Deferred.fromCoroutine(self._authenticate(call, request.name, request.password)))
 
     async def _authenticate(self, call: Call, name: str, password: str) -> bytes:
@@ -117,15 +107,11 @@ class AuthAPI:
     # Changes.
 
     def _changing(self, request_class: Any, kind: str) -> Method:
-        """A method that makes a change as it was asked for."""
+        """Build a method that proposes its request unchanged."""
         return method(self._member, request_class, partial(self._change, kind))
 
     def _change(self, kind: str, call: Call, raw: bytes, request: Any) -> None:
-        """
-        Have a change made.
-
-        While authentication is off, there may be members that know nothing of users.
-        """
+        """Propose an auth change. While auth is disabled, first check that all members support it."""
         if self._auth.enabled:
             self._access.propose(kind, raw, request, call)
         else:
@@ -138,7 +124,7 @@ class AuthAPI:
         return await reply.done
 
     def user_add(self, call: Call, raw: bytes, request: Any) -> None:
-        """UserAdd; the password is hashed before the request is replicated, and does not go with it."""
+        """Add a user. Only the password's hash is replicated."""
         if request.options.no_password:
             request.password = request.hashedPassword = ""
             self._change(kinds.AUTH_USER_ADD, call, request.SerializeToString(), request)
@@ -146,7 +132,7 @@ class AuthAPI:
             self._hash_first(kinds.AUTH_USER_ADD, call, request)
 
     def user_change_password(self, call: Call, raw: bytes, request: Any) -> None:
-        """UserChangePassword, likewise; an empty password is none."""
+        """Change a password, replicating only its hash. An empty password is not hashed."""
         if request.password:
             self._hash_first(kinds.AUTH_USER_CHANGE_PASSWORD, call, request)
         else:
@@ -171,7 +157,7 @@ class AuthAPI:
         check: Callable[[Caller, Any], None],
         read: Callable[[Any], Message],
     ) -> Method:
-        """A method that reads users or roles once the member has caught up."""
+        """Build a method that performs a linearizable read of users or roles."""
 
         async def reading(call: Call, request: Any) -> bytes:
             member = self._member
@@ -190,12 +176,12 @@ class AuthAPI:
         self._auth.check_root(caller)
 
     def _is_user(self, caller: Caller, request: Any) -> None:
-        """Everybody may see what roles they have."""
+        """Require root unless callers ask about themselves."""
         if request.name != caller.name:
             self._auth.check_root(caller)
 
     def _is_holder(self, caller: Caller, request: Any) -> None:
-        """Everybody may see what their roles may do."""
+        """Require root unless the caller has the requested role."""
         if not self._auth.has_role(caller.name, request.role):
             self._auth.check_root(caller)
 

@@ -28,11 +28,7 @@ _SORT_TARGETS = frozenset(RangeRequest.SortTarget.values())
 
 
 def check_range(request: RangeRequest) -> None:
-    """
-    Raises:
-        EmptyKeyError: No key.
-        InvalidSortOptionError: An order or a target that does not exist.
-    """
+    """Reject a range request with an empty key or an unknown sort option."""
     if not request.key:
         raise EmptyKeyError
     if request.sort_order not in _SORT_ORDERS or request.sort_target not in _SORT_TARGETS:
@@ -40,12 +36,7 @@ def check_range(request: RangeRequest) -> None:
 
 
 def check_put(request: Put) -> None:
-    """
-    Raises:
-        EmptyKeyError: No key.
-        ValueProvidedError: Both a value and ``ignore_value``.
-        LeaseProvidedError: Both a lease and ``ignore_lease``.
-    """
+    """Reject a put with an empty key, or with a value or lease that it also asks to ignore."""
     if not request.key:
         raise EmptyKeyError
     if request.ignore_value and request.value:
@@ -55,10 +46,7 @@ def check_put(request: Put) -> None:
 
 
 def check_delete_range(request: DeleteRangeRequest) -> None:
-    """
-    Raises:
-        EmptyKeyError: No key.
-    """
+    """Reject a delete request with an empty key."""
     if not request.key:
         raise EmptyKeyError
 
@@ -68,15 +56,15 @@ def check_txn(transaction: Transaction, operations_max: int) -> None:
     Check both branches, and the transactions nested in them.
 
     Args:
-        transaction: The request, taken apart.
+        transaction: The parsed request.
         operations_max: What is left of the budget, which is counted along a path of nested transactions.
 
     Raises:
-        TooManyOpsError: Above the budget.
+        TooManyOpsError: The operation limit is exceeded.
         EmptyKeyError: A compare or an operation without a key.
         KeyNotFoundError: An operation without a request.
         DuplicateKeyError: A branch writes a key twice, or writes one that it also deletes.
-        EtcdError: As the operation's own check says.
+        EtcdError: An operation is invalid.
     """
     _check_operations(transaction, operations_max)
     for branch in transaction[1:]:
@@ -128,7 +116,7 @@ class _Writes:
         if any(key in many.puts for key in few.puts):
             return True
         if self.deleted.weight < later.puts_count:
-            # The ends are no keys of theirs, hence excluded.
+            # Range ends are exclusive.
             return any(later.puts.keys(start, end, False, True) for start, end in self.deleted.items())
         return any(key in self.deleted for key in later.puts)
 
@@ -154,7 +142,7 @@ def _check_intervals(branch: Sequence[Operation]) -> _Writes:
             writes.deleted.add(request.key, request.range_end or request.key + b"\0")
     for kind, nested in branch:
         if kind == TXN:
-            # Only one of the two branches is carried out, so they may write the same key.
+            # Only one branch is executed, so both may write the same key.
             alternatives = _check_intervals(nested.success), _check_intervals(nested.failure)
             if any(writes.collides(each) for each in alternatives):
                 raise DuplicateKeyError

@@ -17,14 +17,7 @@ from twistedetcd.server.member import EtcdServer
 
 
 class ClusterAPI:
-    """
-    The membership calls of one member.
-
-    Args:
-        member: The member.
-        access: Lets callers through.
-        changeable: Whether members may be added, removed and so on: not without a peer transport.
-    """
+    """The Cluster service. ``changeable`` enables membership changes, which need a peer transport."""
 
     def __init__(self, member: EtcdServer, access: Access, changeable: bool) -> None:
         self._member = member
@@ -32,7 +25,6 @@ class ClusterAPI:
         self._changeable = changeable
 
     def methods(self) -> dict[str, Method]:
-        """By name."""
         member = self._member
         found = {"MemberList": method(member, rpc_pb2.MemberListRequest, self.member_list)}
         if self._changeable:
@@ -45,7 +37,6 @@ class ClusterAPI:
         return found
 
     def member_list(self, call: Call, raw: bytes, request: Any) -> None:
-        """MemberList."""
         if request.linearizable:
             answer(call, self._access.linearized(call, check_user), lambda _: self._member_list(call))
         else:
@@ -55,8 +46,7 @@ class ClusterAPI:
         call.reply(self._response(rpc_pb2.MemberListResponse(), self._member.cluster.members))
 
     def member_add(self, call: Call, raw: bytes, request: Any) -> None:
-        """MemberAdd."""
-        urls = parse_peer_urls(request.peerURLs)  # as upstream, before the caller is looked at
+        urls = parse_peer_urls(request.peerURLs)  # as in etcd, before authorization
         self._access.for_root(call, lambda: self._add(call, urls, request.isLearner))
 
     def _add(self, call: Call, urls: tuple[str, ...], is_learner: bool) -> None:
@@ -65,19 +55,18 @@ class ClusterAPI:
         self._answer(call, added, response)
 
     def member_remove(self, call: Call, raw: bytes, request: Any) -> None:
-        """MemberRemove."""
         self._answer(
             call, self._member.clustering.membership.remove(request.ID), rpc_pb2.MemberRemoveResponse()
         )
 
     def member_update(self, call: Call, raw: bytes, request: Any) -> None:
-        """MemberUpdate; what is no URL is refused, unlike upstream, where it ends the other members."""
+        """Update a member's peer URLs. Invalid URLs are rejected; in etcd they crash the other members."""
         urls = parse_peer_urls(request.peerURLs)
         updated = self._member.clustering.membership.update(request.ID, urls)
         self._answer(call, updated, rpc_pb2.MemberUpdateResponse())
 
     def member_promote(self, call: Call, raw: bytes, request: Any) -> None:
-        """MemberPromote: the leader does it, and returns the members."""
+        """Promote a learner through the leader."""
         promoted = self._member.clustering.membership.promote(request.ID)
         response = rpc_pb2.MemberPromoteResponse()
         answer(call, promoted.addCallback(lambda members: self._response(response, members)))

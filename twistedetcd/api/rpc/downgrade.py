@@ -1,4 +1,4 @@
-"""Maintenance's Downgrade: has a cluster act as the version before, so that members of that can join in."""
+"""Maintenance.Downgrade: lowers the cluster version so that older members can join."""
 
 from __future__ import annotations
 
@@ -18,20 +18,13 @@ from twistedetcd.server.member import EtcdServer
 
 
 class DowngradeAPI:
-    """
-    The call on one member.
-
-    Args:
-        member: The member.
-        access: Lets callers through.
-    """
+    """The handler of the Downgrade RPC."""
 
     def __init__(self, member: EtcdServer, access: Access) -> None:
         self._member = member
         self._access = access
 
     def method(self) -> Method:
-        """The gRPC method."""
         return method(self._member, DowngradeRequest, self.downgrade)
 
     def downgrade(self, call: Call, raw: bytes, request: Any) -> None:
@@ -45,7 +38,7 @@ class DowngradeAPI:
         answer(call, change, lambda wanted: self._process(call, wanted))
 
     async def _change(self, request: Any) -> DowngradeInfoSetRequest | None:
-        """The entry that a request needs, if any; raises `EtcdError` if it cannot be."""
+        """Validate a downgrade request and return the entry to propose, if any."""
         cluster, capabilities = self._member.cluster, self._member.clustering.capabilities
         if request.action == DowngradeRequest.CANCEL:
             if not cluster.downgrade:

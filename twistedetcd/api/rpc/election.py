@@ -32,18 +32,12 @@ from twistedetcd.protocols.grpc import Method
 
 
 class ElectionAPI:
-    """
-    The election calls of one member.
-
-    Args:
-        within: Makes the KV and lease calls that they consist of.
-    """
+    """The Election service, built on KV and lease calls."""
 
     def __init__(self, within: LocalCalls) -> None:
         self._within = within
 
     def methods(self) -> dict[str, Method]:
-        """By name."""
         member = self._within.member
         return {
             "Campaign": lasting(member, CampaignRequest, self.campaign),
@@ -54,7 +48,7 @@ class ElectionAPI:
         }
 
     async def campaign(self, call: LongRunningCall, request: Any) -> bytes:
-        """Campaign: answered when the caller leads."""
+        """Join an election and respond once the caller is the leader."""
         within = self._within.of(call.call)
         lease = request.lease or await within.grant(TTL_SECONDS)
         candidate = Candidate(within, request.name, lease)

@@ -18,17 +18,12 @@ from twistedetcd.server.member import EtcdServer
 
 
 class Health:
-    """
-    The health of the one service that has a name here, the empty one.
-
-    It always serves, since a member listens only while it does.
-    """
+    """The Health service. The empty service name, the only one known, is SERVING while the member listens."""
 
     def __init__(self, member: EtcdServer) -> None:
         self._member = member
 
     def methods(self) -> dict[str, Method]:
-        """By name."""
         return {
             "Check": method(self._member, HealthCheckRequest, self.check),
             "List": method(self._member, HealthListRequest, self.list),
@@ -36,19 +31,17 @@ class Health:
         }
 
     def check(self, call: Call, raw: bytes, request: Any) -> None:
-        """Check."""
         if request.service:
             raise UnknownServiceNameError
         call.reply(_status(HealthCheckResponse.SERVING))
 
     def list(self, call: Call, raw: bytes, request: Any) -> None:
-        """List."""
         response = HealthListResponse()
         response.statuses[""].status = HealthCheckResponse.SERVING
         call.reply(response.SerializeToString())
 
     async def watch(self, call: LongRunningCall, request: Any) -> None:
-        """Watch: the status now, and when the member stops; of any other service, that it is unknown."""
+        """Send the status now and at shutdown, or SERVICE_UNKNOWN for a named service."""
         if request.service:
             call.call.send(_status(HealthCheckResponse.SERVICE_UNKNOWN))
             return
@@ -59,7 +52,7 @@ class Health:
             call.end(error)
 
         streams, terms = self._member.streams, call.call.request.terms
-        streams.remove(call.end)  # which says nothing before
+        streams.remove(call.end)  # it would not send NOT_SERVING
         streams.add(end, "lasting", terms is not None and terms.require_leader)
         call.on_gone = lambda: streams.remove(end)
 

@@ -33,14 +33,7 @@ _SERIALIZABLE = b"\x38\x01"  # field 7 of a RangeRequest; those that clients use
 
 
 class KV:
-    """
-    The key-value calls of one member.
-
-    Args:
-        member: The member.
-        access: Lets callers through.
-        txn_operations_max: ``--max-txn-ops``.
-    """
+    """The KV service. ``txn_operations_max`` is ``--max-txn-ops``."""
 
     def __init__(self, member: EtcdServer, access: Access, txn_operations_max: int) -> None:
         self._member = member
@@ -53,7 +46,6 @@ class KV:
         self._txn_operations_max = txn_operations_max
 
     def methods(self) -> dict[str, Method]:
-        """By name."""
         member = self._member
         return {
             "Range": Method(unary=self.range),
@@ -66,7 +58,6 @@ class KV:
     # These repeat the code of `method` to save its cost, which every request would pay.
 
     def put(self, call: Call, raw: bytes) -> None:
-        """Put."""
         try:
             request = read_put(raw)
             if call.request.terms is not None:
@@ -84,7 +75,6 @@ class KV:
             call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
 
     def range(self, call: Call, raw: bytes) -> None:
-        """Range."""
         try:
             if call.request.terms is not None:
                 check_metadata(self._member, call.request.terms)
@@ -134,7 +124,7 @@ class KV:
         call.reply(response)
 
     def _caller(self, call: Call, check: Check) -> Caller | None:
-        """Who may read, by what this member knows, which has caught up; ``None`` if the call was refused."""
+        """Authorize a read after catching up. Return the caller, or fail the call and return ``None``."""
         try:
             return self._access.check(call, check)
         except EtcdError as error:
@@ -174,12 +164,10 @@ class KV:
         return self._header.field(view.revision, self._member.applied_term)
 
     def delete_range(self, call: Call, raw: bytes, request: DeleteRangeRequest) -> None:
-        """DeleteRange."""
         check_delete_range(request)
         self._access.propose(kinds.DELETE_RANGE, raw, request, call)
 
     def txn(self, call: Call, raw: bytes, request: TxnRequest) -> None:
-        """Txn."""
         transaction = txn.take_apart(request, self._txn_operations_max)
         check_txn(transaction, self._txn_operations_max)
         if txn.is_read_only(transaction):
@@ -217,7 +205,7 @@ class KV:
         return responses.txn_parts(self._header_of(view), succeeded, results)
 
     def compact(self, call: Call, raw: bytes, request: CompactionRequest) -> None:
-        """Compact; a physical one is answered once the records are gone from the disk."""
+        """Compact the history. A physical compaction responds once the deletions are on disk."""
         waiter: Any = call
         if request.physical:
             waiter = Callback(call, lambda response: self._when_gone(call, response))

@@ -31,11 +31,11 @@ from twistedetcd.protocols.grpc import Call, Method, Receiver
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.util.work import SLICE_KEYS
 
-RENEWALS_BEGUN_MAX = 100  # of one stream at a time
-RENEWALS_WAITING_MAX = 1000  # behind them
-UNREAD_BYTES_MAX = 1024 * 1024  # answers that wait on a stream for its client; above it the stream is ended
+RENEWALS_BEGUN_MAX = 100  # in flight per stream
+RENEWALS_WAITING_MAX = 1000  # queued per stream
+UNREAD_BYTES_MAX = 1024 * 1024  # a stream with more unread response bytes is closed
 TIME_TO_LIVE = "lease-ttl"
-"""Asks the leader a LeaseTimeToLiveRequest; answered with the response, without a header."""
+"""Peer RPC that forwards LeaseTimeToLive to the leader. Its response has no header."""
 STREAMS = "lease-keepalive"
 """The kind under which `Streams` counts streams of renewals."""
 
@@ -44,7 +44,7 @@ _parse_keep_alive = LeaseKeepAliveRequest.FromString
 
 
 class LeaseAPI:
-    """The lease calls of one member."""
+    """The Lease service."""
 
     def __init__(self, member: EtcdServer, access: Access) -> None:
         self._member = member
@@ -53,7 +53,6 @@ class LeaseAPI:
         member.clustering.peers.answers[TIME_TO_LIVE] = self._answer_time_to_live
 
     def methods(self) -> dict[str, Method]:
-        """By name."""
         member = self._member
         return {
             "LeaseGrant": method(member, LeaseGrantRequest, self.grant),
@@ -71,11 +70,9 @@ class LeaseAPI:
         self._access.propose(kinds.LEASE_GRANT, raw, request, call)
 
     def revoke(self, call: Call, raw: bytes, request: Any) -> None:
-        """LeaseRevoke."""
         self._access.propose(kinds.LEASE_REVOKE, raw, request, call)
 
     def keep_alive(self, call: Call) -> Receiver:
-        """LeaseKeepAlive."""
         asked = call.request.terms
         try:
             if asked is not None:
@@ -115,7 +112,7 @@ class LeaseAPI:
             serve(self._member, call, lambda: self._described(self._header(), request))
 
     def _answer_time_to_live(self, body: bytes) -> Deferred[bytes]:
-        """Answer another member, whose client asks."""
+        """Serve a LeaseTimeToLive request forwarded by a peer."""
         done: Deferred[bytes] = Deferred()
         try:
             request = LeaseTimeToLiveRequest.FromString(body)
@@ -134,7 +131,7 @@ class LeaseAPI:
         return done
 
     def _described(self, header: bytes, request: Any) -> Work[list[bytes]]:
-        """A response about a lease, in parts; raises `EtcdError` if this member does not lead any more."""
+        """Build a LeaseTimeToLive response; raise `EtcdError` if leadership was lost."""
         found = self._leases.time_to_live(request.ID)
         if found is None:
             response = LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
@@ -144,7 +141,7 @@ class LeaseAPI:
         return self._with_keys(parts, request.ID, found is not None and request.keys)
 
     def _with_keys(self, parts: list[bytes], lease_id: int, are_wanted: bool) -> Work[list[bytes]]:
-        """Add the keys of a lease, if they are wanted; raises `EtcdError` if it ends meanwhile."""
+        """Append the lease's keys if requested; raise `EtcdError` if it is revoked meanwhile."""
         lessor = self._leases.lessor
         keys = lessor.keys(lease_id, SLICE_KEYS) if are_wanted else []
         while keys:
@@ -167,7 +164,7 @@ class LeaseAPI:
         serve(self._member, call, lambda: unless_changed(self._listing(caller), revision))
 
     def _listing(self, caller: Caller | None) -> Work[list[bytes]]:
-        """The ids; a caller must be allowed to read all keys that have a lease."""
+        """List the lease IDs. The caller needs read permission on all attached keys."""
         ids = yield from self._leases.lessor.by_expiry()
         if caller is not None and not self._access.auth.is_root(caller):
             for count, lease_id in enumerate(ids, 1):
@@ -190,11 +187,10 @@ class LeaseAPI:
 
 class _KeepAlive:
     """
-    One stream of renewals, which are answered in order.
+    A LeaseKeepAlive stream.
 
-    Clients send the renewals of all their leases at once, and each may have to wait for the leader or for a
-    quorum.  So many are under way at a time.  An answer's header has the revision at which its renewal was
-    begun.
+    Renewals run concurrently, because clients send them in bursts and each may wait for the leader or a
+    quorum. Responses are sent in request order, with the revision at which each renewal began.
     """
 
     def __init__(self, call: Call, member: EtcdServer, access: Access, needs_leader: bool) -> None:
@@ -212,7 +208,6 @@ class _KeepAlive:
         member.streams.add(self.end, STREAMS, needs_leader)
 
     def message_received(self, message: bytes) -> None:
-        """Take a renewal."""
         try:
             lease_id = _parse_keep_alive(message).ID
         except DecodeError as error:
@@ -249,14 +244,14 @@ class _KeepAlive:
             self.end(error)
 
     def _check(self, caller: Caller, lease_id: int) -> None:
-        """Whoever renews a lease keeps its keys alive, and so must be allowed to write them all."""
+        """Require write permission on all keys of the lease, since renewal keeps them alive."""
         check_user(caller)
         self._access.may.lease(caller, lease_id, WRITE)
 
     def answered(self) -> None:
-        """Send the answers that are there, as far as none is missing before them."""
+        """Send the completed responses in request order."""
         if self._answering:
-            return  # a renewal that the loop below has begun is answered at once
+            return  # reentered by a renewal that completed synchronously
         self._answering = True
         begun = self._begun
         while begun and begun[0].answer:
@@ -296,11 +291,11 @@ class _KeepAlive:
             self._finish()
 
     def cancelled(self) -> None:
-        """The client has gone; a renewal under way does no harm."""
+        """Discard the stream's state; renewals in flight are harmless."""
         self._forget()
 
     def writable(self) -> None:
-        """Nothing waits for this: each request has just one answer."""
+        """Do nothing: responses are not paced."""
 
 
 class _Renewal:

@@ -16,18 +16,12 @@ from twistedetcd.protocols.grpc import Method
 
 
 class LockAPI:
-    """
-    The lock calls of one member.
-
-    Args:
-        within: Makes the KV and lease calls that they consist of.
-    """
+    """The Lock service, built on KV and lease calls."""
 
     def __init__(self, within: LocalCalls) -> None:
         self._within = within
 
     def methods(self) -> dict[str, Method]:
-        """By name."""
         member = self._within.member
         return {
             "Lock": lasting(member, LockRequest, self.lock),
@@ -35,7 +29,7 @@ class LockAPI:
         }
 
     async def lock(self, call: LongRunningCall, request: Any) -> bytes:
-        """Lock: answered when the caller has it."""
+        """Acquire a lock and respond once the caller holds it."""
         within = self._within.of(call.call)
         lease = request.lease or await within.grant(TTL_SECONDS)
         candidate = Candidate(within, request.name, lease)

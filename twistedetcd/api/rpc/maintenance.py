@@ -25,13 +25,7 @@ from twistedetcd.server.wait import Reply
 
 
 class Maintenance:
-    """
-    The maintenance calls of one member.
-
-    Args:
-        member: The member.
-        access: Lets callers through.
-    """
+    """The Maintenance service."""
 
     _log = Logger()
 
@@ -40,7 +34,6 @@ class Maintenance:
         self._access = access
 
     def methods(self) -> dict[str, Method]:
-        """By name."""
         member = self._member
         return {
             "Status": method(member, rpc_pb2.StatusRequest, self.status),
@@ -54,7 +47,7 @@ class Maintenance:
         }
 
     def status(self, call: Call, raw: bytes, request: Any) -> None:
-        """Status: this member's own view, at once."""
+        """Report this member's local status without contacting its peers."""
         member = self._member
         raft = member.node.raft.status()
         response = rpc_pb2.StatusResponse(
@@ -74,7 +67,7 @@ class Maintenance:
         )
         if not raft.soft_state.lead:
             response.errors.append("etcdserver: no leader")
-        # Go's way to write a message.
+        # Go's protobuf text format.
         response.errors.extend(
             (f"memberID:{alarm.memberID} " if alarm.memberID else "") + f"alarm:{name_of(alarm.alarm)} "
             for alarm in member.alarms.active()
@@ -82,7 +75,7 @@ class Maintenance:
         call.reply(self._header() + response.SerializeToString())
 
     def hash(self, call: Call, raw: bytes, request: Any) -> None:
-        """Hash: of all that the members have in common; see `hash_others`."""
+        """Hash all replicated state; see `hash_others`."""
         member, header = self._member, self._header()
 
         def response(crc: int) -> bytes:
@@ -93,7 +86,7 @@ class Maintenance:
         answer(call, hashed.addCallback(response))
 
     def hash_kv(self, call: Call, raw: bytes, request: Any) -> None:
-        """HashKV; the header has the revision at the call, as does a hash of the current revision."""
+        """Hash the key-value history. The header has the revision at which the call arrived."""
         header = self._header()
 
         def response(result: KeyValueHash) -> bytes:
@@ -105,7 +98,6 @@ class Maintenance:
         answer(call, self._member.hash(request.revision).addCallback(response))
 
     def move_leader(self, call: Call, raw: bytes, request: Any) -> None:
-        """MoveLeader."""
         moved = self._member.clustering.move_leader(request.targetID)
         answer(call, moved.addCallback(lambda _: rpc_pb2.MoveLeaderResponse().SerializeToString()))
 
@@ -126,7 +118,7 @@ class Maintenance:
         return self._access.linearized(call, check_user).addCallback(response)
 
     def _change_alarm(self, raw: bytes, request: Any) -> Deferred[bytes]:
-        """Raise or disarm one, once all members know what an alarm forbids."""
+        """Activate or disarm an alarm after checking that all members support alarms."""
         known = self._member.alarm_controller.check_capable(request.action)
 
         def propose(_: None) -> Deferred[bytes]:
@@ -137,14 +129,14 @@ class Maintenance:
         return known.addCallback(propose)
 
     def defragment(self, call: Call, raw: bytes, request: Any) -> None:
-        """Defragment this member's store; others go on meanwhile."""
+        """Defragment this member's backend while it continues to serve requests."""
         defragmentation = self._member.defragmentation
         if defragmentation is None:
             raise UnsupportedError("this member's engine cannot be replaced by another")
         answer(call, defragmentation.run().addCallbacks(lambda _: b"", self._not_defragmented))
 
     def _not_defragmented(self, failure: Failure) -> NoReturn:
-        failure.trap(OSError, BackendError)  # such as a disk without room for the copy
+        failure.trap(OSError, BackendError)  # for example, no disk space for the copy
         reason = failure.getErrorMessage()
         self._log.warn("The store was not defragmented: {reason}", reason=reason)
         raise EtcdError(f"the store was not defragmented: {reason}")

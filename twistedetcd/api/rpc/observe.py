@@ -18,24 +18,13 @@ from twistedetcd.pb.kv_pb2 import Event, KeyValue
 from twistedetcd.pb.rpc_pb2 import ResponseHeader
 from twistedetcd.pb.v3election_pb2 import LeaderResponse
 
-QUEUE_BYTES_MAX = (
-    256 * 1024
-)  # responses that wait for the client; above it, the leader's later values stay in the history
+QUEUE_BYTES_MAX = 256 * 1024  # with more unread response bytes, event delivery pauses
 _PUTS = Options(deletes=False)
 
 
 @implementer(IWatchReceiver)
 class Observer:
-    """
-    Serves one Observe call.
-
-    It watches the leader's key while there is one, else all keys of the election for the first candidate.
-
-    Args:
-        within: Makes its calls.
-        call: The client's.
-        name: The election's name.
-    """
+    """Serves an Observe call by watching the leader's key, or the election prefix if there is no leader."""
 
     _log = Logger()
 
@@ -49,7 +38,7 @@ class Observer:
         call.on_writable = self._resume
 
     async def find(self) -> None:
-        """Find the leader, and watch; the stream ends if that is refused, without a reason, as upstream's."""
+        """Find and watch the leader. As in etcd, a failed read ends the stream with status OK."""
         try:
             found = await self._within.get(first_in(self._name))
         except EtcdError as error:

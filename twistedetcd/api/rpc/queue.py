@@ -1,8 +1,8 @@
 """
-Queues of candidates: the keys below a name, each with its owner's lease, in the order of their creation.
+Wait queues for locks and elections: leased keys under a prefix, ordered by create revision.
 
-The first one has the lock, or leads.  Each waits only for the one before it, so that one wakes when one
-leaves (upstream's client/v3/concurrency package).
+The first candidate holds the lock or leads. Each watches only its predecessor, so a departure wakes one
+waiter, as in etcd's client/v3/concurrency.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ TTL_SECONDS = 60  # of the lease granted to a candidate whose client gives none
 
 
 def prefix_of(name: bytes) -> tuple[bytes, bytes]:
-    """The range of a name's candidates, and of no other name's."""
+    """Return the key range of the candidates for a lock or election."""
     return name + b"/", name + b"0"
 
 
@@ -51,16 +51,10 @@ def delete_candidate(key: bytes, revision: int) -> TxnRequest:
 
 class Candidate:
     """
-    One candidate in a queue.
-
-    Args:
-        within: Makes its calls.
-        name: The lock or election.
-        lease: The candidate's lease; a lease has at most one candidate for each name.
+    A candidate for a lock or election. A lease has at most one per name.
 
     Attributes:
-        key: Its key.
-        revision: Its key's create revision; 0 before `enter`.
+        revision: The create revision of its key; 0 before `enter`.
         entered: The response to the transaction of `enter`.
     """
 
@@ -76,15 +70,7 @@ class Candidate:
         self._cancelled = False
 
     async def enter(self, value: bytes) -> KeyValue | None:
-        """
-        Enter at the end of the queue, unless the candidate is in it already.
-
-        Returns:
-            Its record if it is.
-
-        Raises:
-            EtcdError: The transaction was refused.
-        """
+        """Join the queue, or return the existing record if already queued. May raise `EtcdError`."""
         put = RequestOp(request_put=PutRequest(key=self.key, value=value, lease=self._lease))
         get = RequestOp(request_range=RangeRequest(key=self.key))
         first = RequestOp(request_range=first_in(self._name))
@@ -136,13 +122,13 @@ class Candidate:
         return found if kvs and kvs[0].create_revision == self.revision else None
 
     def cancel(self) -> None:
-        """Give up; `turn` ends."""
+        """Cancel the wait in `turn`."""
         self._cancelled = True
         if self._waiting is not None:
             self._waiting.cancel()
 
     async def leave(self) -> None:
-        """Delete the candidate's key; if that fails, the key goes when its lease ends."""
+        """Delete the candidate's key; on failure, leave it to expire with its lease."""
         try:
             await self._within.txn(delete_candidate(self.key, self.revision))
         except EtcdError:

@@ -1,4 +1,4 @@
-"""RangeStream: a range of any length, in pieces of bounded size, all at one revision."""
+"""RangeStream: streams a range at one revision, in chunks of bounded size."""
 
 from __future__ import annotations
 
@@ -24,19 +24,12 @@ from twistedetcd.util.varint import varint
 from twistedetcd.util.work import Pace
 
 FIRST_KEYS = 10
-"""How many keys the first piece has; the next ones have twice as many, up to the limit of bytes."""
+"""Keys in the first chunk. The count doubles until chunks reach the size limit."""
 _RESPONSE = b"\x0a"  # the one field of a RangeStreamResponse
 
 
 class RangeStreamAPI:
-    """
-    Streams ranges of one member.
-
-    Args:
-        member: The member.
-        access: Lets callers through.
-        piece_bytes: About how large a piece may get.
-    """
+    """The handler of the RangeStream RPC. ``piece_bytes`` is the approximate chunk size limit."""
 
     def __init__(self, member: EtcdServer, access: Access, piece_bytes: int) -> None:
         self._member = member
@@ -44,7 +37,6 @@ class RangeStreamAPI:
         self._piece_bytes = piece_bytes
 
     def method(self) -> Method:
-        """RangeStream."""
         return lasting(self._member, RangeRequest, self.stream, keep_code=True)
 
     async def stream(self, call: LongRunningCall, request: Any) -> bytes:
@@ -52,7 +44,7 @@ class RangeStreamAPI:
         Send the keys of a range.
 
         Returns:
-            The last piece, with header, ``more`` and ``count``, which no other has.
+            The last chunk, the only one with a header, ``more`` and ``count``.
 
         Raises:
             EtcdError: The range is refused, or its revision was compacted meanwhile.
@@ -111,7 +103,7 @@ class RangeStreamAPI:
     def _some(
         self, start: bytes, end: bytes | None, revision: int, wanted: int
     ) -> Work[tuple[list[bytes], bytes | None]]:
-        """Read some records; and the key after them, if there is one."""
+        """Return up to ``wanted`` records and the next key, if any."""
         records: list[bytes] = []
         pace, view = Pace(), self._member.store.read()
         try:
@@ -141,12 +133,7 @@ class RangeStreamAPI:
 
 
 def _check_plain(request: RangeRequest) -> None:
-    """
-    Check that a range wants no order and no filter, which need all keys at once.
-
-    Raises:
-        EtcdError: It does.
-    """
+    """Reject sorting and revision filters, which need all keys at once."""
     filters = (
         request.min_mod_revision,
         request.max_mod_revision,

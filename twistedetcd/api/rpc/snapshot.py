@@ -1,8 +1,8 @@
 """
-Maintenance.Snapshot: the store as one file, which etcd's tools keep, check and restore.
+Maintenance.Snapshot: streams a database snapshot that etcd's tools can verify and restore.
 
-The client sets the pace: the next share of the file is made once all of the last one has gone out, and not
-before the next turn of the reactor.  So a client that does not read costs one share, and holds up no other.
+At most one batch is produced per reactor iteration, after the previous one has been sent. A stalled client
+therefore holds one batch in memory and blocks no other client.
 """
 
 from __future__ import annotations
@@ -23,19 +23,13 @@ from twistedetcd.pb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.server.member import EtcdServer
 
-SNAPSHOTS_MAX = 4  # at the same time, each with a reader of the engine, beyond which more are refused
-SHARE_BYTES = 128 * 1024  # of a snapshot in one turn, and at most so much more as a chunk of the image has
-MESSAGE_BYTES = 32 * 1024  # of the file in one message, as etcd cuts it
+SNAPSHOTS_MAX = 4  # concurrent snapshots; each holds a backend reader
+SHARE_BYTES = 128 * 1024  # batch size; may be exceeded by one backend chunk
+MESSAGE_BYTES = 32 * 1024  # snapshot bytes per message, as in etcd
 
 
 class SnapshotAPI:
-    """
-    Sends snapshots of one member to clients.
-
-    Args:
-        member: The member.
-        access: Lets callers through.
-    """
+    """The handler of the Snapshot RPC."""
 
     _log = Logger()
 
@@ -45,22 +39,21 @@ class SnapshotAPI:
         self._under_way = 0
 
     def method(self) -> Method:
-        """Snapshot."""
         return lasting(self._member, SnapshotRequest, self.snapshot, keep_code=True)
 
     async def snapshot(self, call: LongRunningCall, request: Any) -> bytes:
         """
-        Send the store as it is now.
+        Stream a snapshot of the current database.
 
         Returns:
             The last message, with the digest of the file.
 
         Raises:
-            TooManyRequestsError: `SNAPSHOTS_MAX` snapshots are under way.
-            SnapshotBrokenOffError: The engine refused.
+            TooManyRequestsError: `SNAPSHOTS_MAX` snapshots are in flight.
+            SnapshotBrokenOffError: The backend failed.
             StoppedError: The member stops.
             CancelledError: The client has gone.
-            EtcdError: The caller may not see all keys.
+            EtcdError: The caller lacks the root role.
         """
         await self._access.admission(call.call, self._access.auth.check_root)
         if self._under_way >= SNAPSHOTS_MAX:
@@ -103,7 +96,7 @@ class SnapshotAPI:
 
 
 def _shares(image: IImage) -> Iterator[bytes]:
-    """Cut an image into shares, one for each turn; all but the last consist of whole messages."""
+    """Split a snapshot into batches; all but the last are multiples of `MESSAGE_BYTES`."""
     share = bytearray()
     for chunk in image.chunks():
         share += chunk

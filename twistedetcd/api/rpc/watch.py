@@ -35,24 +35,24 @@ from twistedetcd.protocols.grpc import Call, Method, Receiver
 from twistedetcd.server.member import EtcdServer
 
 QUEUE_BYTES_MAX = 256 * 1024
-"""Limit of the events that wait on a stream for its client; above it they stay in the history."""
+"""Unread bytes per stream above which event delivery pauses."""
 CONTROL_BYTES_MAX = 1024 * 1024
-"""Limit of the other responses that wait there; above it the stream is ended."""
+"""Unread bytes of non-event responses above which a stream is closed."""
 HEAD_BYTES_MAX = 128
-"""More than the length of a response before its events."""
+"""Upper bound on the size of a response without its events."""
 STREAMS = "watch"
 """The kind under which `Streams` counts watch streams."""
-_ALL = -1  # the id in an answer that is about all watches of a stream
+_ALL = -1  # watch ID that addresses all watches of a stream
 
 
 class WatchOptions(NamedTuple):
     """
-    Numbers for the watch service.
+    Settings of the Watch service.
 
     Attributes:
-        fragment_bytes: A response as long as this is cut, if the client wants that.
+        fragment_bytes: The size at which responses are fragmented, if the client allows it.
         progress_seconds: ``--watch-progress-notify-interval``.
-        draw: A random number from 0 to 1, so that not all streams report progress at the same time.
+        draw: Returns a random number from 0 to 1, to jitter progress notifications.
     """
 
     fragment_bytes: int = 2 * 1024 * 1024
@@ -61,14 +61,7 @@ class WatchOptions(NamedTuple):
 
 
 class WatchAPI:
-    """
-    The watch calls of one member.
-
-    Args:
-        member: The member.
-        access: Lets callers through.
-        options: See `WatchOptions`.
-    """
+    """The Watch service."""
 
     def __init__(self, member: EtcdServer, access: Access, options: WatchOptions) -> None:
         self.member = member
@@ -77,11 +70,9 @@ class WatchAPI:
         self._told: Told | None = None
 
     def methods(self) -> dict[str, Method]:
-        """By name."""
         return {"Watch": Method(stream=self.watch)}
 
     def watch(self, call: Call) -> Receiver:
-        """Watch."""
         needs_leader = False
         if call.request.terms is not None:
             try:
@@ -93,11 +84,10 @@ class WatchAPI:
         return WatchStream(self, call, needs_leader)
 
     def header(self, revision: int) -> bytes:
-        """A response header."""
         return self.member.header.field(revision, self.member.applied_term)
 
     def told(self, batch: Batch) -> Told:
-        """The responses for a batch; kept for the next streams that get the batch, unless it is large."""
+        """Return the encoded responses for a batch, cached for other streams unless large."""
         told = self._told
         if told is None or told.batch is not batch:
             told = Told(self.header(batch.revision), batch)
@@ -129,14 +119,7 @@ class _Watched:
 
 @implementer(IWatchReceiver)
 class WatchStream:
-    """
-    One stream: takes its client's requests, and sends the events of its watches.
-
-    Args:
-        api: Shared by all streams.
-        call: The stream.
-        needs_leader: Whether it ends when there is no leader.
-    """
+    """A Watch stream: handles the client's requests and sends the events of its watches."""
 
     def __init__(self, api: WatchAPI, call: Call, needs_leader: bool) -> None:
         self._api = api
@@ -149,11 +132,11 @@ class WatchStream:
         """The watches that asked for progress reports."""
         self._next_id = 0
         self._current_at = 0
-        """The revision at which all watches were last found to be current; 0 if one has come since."""
+        """The revision at which all watches were last synced; 0 after a watch is added."""
         self._behind: _Watched | None = None
-        """A watch that was not."""
+        """The unsynced watch found by the last progress check."""
         self._held: list[bytes] | None = None
-        """The requests behind one whose caller is not judged yet."""
+        """Requests queued behind one that awaits authorization."""
         self._control_bytes = 0
         self._small_bytes = min(QUEUE_BYTES_MAX, api.options.fragment_bytes - HEAD_BYTES_MAX)
         """Up to this size, one batch's events for several watches are sent without a check of each."""
@@ -211,11 +194,11 @@ class WatchStream:
                 self._call.pause()
 
     def _judged(self, request: WatchCreateRequest, refusal: EtcdError | None = None) -> None:
-        """Create a watch or refuse it, and go on with the requests behind it."""
+        """Create or reject a watch after authorization, then process the queued requests."""
         if refusal is None:
             self._begin(request)
         else:
-            # As upstream, the whole status in Go's words.
+            # As in etcd, the reason is the status in grpc-go's format.
             code = refusal.code.name.title().replace("_", "")
             reason = f"rpc error: code = {code} desc = {refusal.message}"
             self._send(watchbytes.refused(self._header(), reason))
@@ -250,11 +233,7 @@ class WatchStream:
         watched.watch = self._watches.watch(key, end, self, request.start_revision, watched, options)
 
     def _check(self, request: WatchCreateRequest) -> None:
-        """
-        Raises:
-            EmptyWatchRangeError: A range that no key can be in.
-            DuplicateWatchIDError: The id is in use.
-        """
+        """Reject an empty key range or a duplicate watch ID."""
         if interval_end(request.range_end) and (request.key or b"\0") >= request.range_end:
             raise EmptyWatchRangeError
         if request.watch_id in self._by_id and request.watch_id:
@@ -278,7 +257,7 @@ class WatchStream:
     # Progress.
 
     def _progress(self) -> None:
-        """Answer a request for progress if all watches are current; else not, and the client asks again."""
+        """Send a progress notification if all watches are synced; otherwise the client must retry."""
         revision = self._watches.revision
         if not self._by_id or not self.ready:
             return
@@ -293,7 +272,7 @@ class WatchStream:
         self._send(self._api.header(revision) + id_field(_ALL))
 
     def _is_current(self, watched: _Watched) -> bool:
-        """Whether it got all events up to now, and has reached its start revision."""
+        """Return whether a watch is synced and has reached its start revision."""
         synced: bool = watched.watch.synced
         return synced and self._watches.revision >= watched.start
 
@@ -354,13 +333,13 @@ class WatchStream:
         watched: _Watched = watch.name
         self._send(watchbytes.compacted(self._api.header(0), watched.id, compact_revision))
 
-    # Life.
+    # Lifecycle.
 
     def _header(self) -> bytes:
         return self._api.header(self._store.revision)
 
     def _send(self, message: bytes) -> None:
-        """Send anything but events."""
+        """Send a control response, closing the stream if too many are unread."""
         if self._call.send(message):
             self._control_bytes += len(message)
             if self._control_bytes > CONTROL_BYTES_MAX:

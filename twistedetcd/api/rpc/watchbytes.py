@@ -27,23 +27,23 @@ _STARTS = tuple(_EVENTS + varint(length) for length in range(_TABULATED))
 
 
 def id_field(watch_id: int) -> bytes:
-    """A watch's id as a field; zero is not written."""
+    """Encode the watch ID field, which is omitted for zero."""
     return _ID + varint(watch_id & _UINT64) if watch_id else b""
 
 
 def refused(header: bytes, reason: str) -> bytes:
-    """The response that a watch was not created."""
+    """Encode the response that rejects a watch creation."""
     text = reason.encode()
     return header + id_field(-1) + CREATED + CANCELED + _REASON + varint(len(text)) + text
 
 
 def compacted(header: bytes, id: bytes, compact_revision: int) -> bytes:
-    """The response that a watch has ended, since the next revision that it needs was compacted."""
+    """Encode the response that cancels a watch whose next revision was compacted."""
     return header + id + CANCELED + _COMPACT_REVISION + varint(compact_revision)
 
 
 def events_field(events: Sequence[bytes]) -> bytes:
-    """Events as fields of a response."""
+    """Join encoded events into the ``events`` field of a response."""
     if len(events) > 1 and max(map(len, events)) < _TABULATED:
         starts = map(_STARTS.__getitem__, map(len, events))
         return b"".join(chain.from_iterable(zip(starts, events, strict=True)))  # in C from end to end
@@ -56,17 +56,7 @@ def _event_field(event: bytes) -> bytes:
 
 
 class Told:
-    """
-    The responses that carry one batch to any number of watches.
-
-    Args:
-        header: Of the responses.
-        batch: The events.
-
-    Attributes:
-        batch: The same.
-        events: Its events as fields.
-    """
+    """A batch of events, encoded once for any number of watches."""
 
     __slots__ = ("_header", "_id", "_message", "batch", "events")
 
@@ -79,7 +69,7 @@ class Told:
         self._message = b""
 
     def messages(self, ids: Sequence[bytes]) -> bytes:
-        """A response for each of the ids, with their prefixes."""
+        """Return one length-prefixed response per watch ID."""
         header, events = self._header, self.events
         if len(ids) == 1:
             [id] = ids
@@ -94,7 +84,7 @@ class Told:
 
     def fragments(self, id: bytes, bytes_max: int) -> Iterator[bytes]:
         """
-        The response for one id, cut between events where it would be as long as ``bytes_max``.
+        Yield a watch's response in fragments smaller than ``bytes_max``, split between events.
 
         A fragment with one event may be longer.
         """

@@ -1,8 +1,8 @@
 """
-Lets calls through whose callers may make them.  While authentication is off, that is everybody.
+Authorization of calls. All calls are allowed while authentication is disabled.
 
-A member may be behind: it may not know yet of a user, a right or a token that another member has answered
-for. So it refuses nothing before it has applied all that was committed when the call came.
+A lagging member may not know a new user, permission or token yet, so it rejects a call only after applying
+everything that was committed when the call arrived.
 """
 
 from __future__ import annotations
@@ -24,23 +24,13 @@ from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import Waiter
 
 Check: TypeAlias = Callable[[Caller], None]
-"""Raises `EtcdError` if a caller may not do something."""
+"""A permission check that raises `EtcdError` to deny the caller."""
 Admit: TypeAlias = Callable[[Any, Callable[[], None]], None]
-"""Called with a call and what it is to do, which may raise `EtcdError`; ends the call if it is refused."""
+"""Authorizes a call and runs its handler, which may raise `EtcdError`; fails the call if denied."""
 
 
 class Access:
-    """
-    The access to one member.
-
-    Args:
-        member: The member.
-        identity: Tells who makes a call.
-
-    Attributes:
-        auth: The users and roles; ``auth.enabled`` says whether any of this is needed.
-        may: Checks requests about keys.
-    """
+    """Authorizes a member's calls against the auth store ``auth``; ``may`` checks key permissions."""
 
     def __init__(self, member: EtcdServer, identity: Identity) -> None:
         self._member = member
@@ -50,12 +40,7 @@ class Access:
         self.may = Permissions(member.auth, member.leases.lessor)
 
     def check(self, call: Any, check: Check) -> Caller:
-        """
-        Check a caller by what this member knows now; for members that have caught up.
-
-        Raises:
-            EtcdError: The caller may not.
-        """
+        """Return the authorized caller or raise `EtcdError`. The member must have caught up."""
         caller = self._caller(call)
         check(caller)
         return caller
@@ -68,13 +53,10 @@ class Access:
         refused: Callable[[EtcdError], None],
     ) -> None:
         """
-        Do something for a caller who may; soon, if this member has to catch up first.
+        Authorize a call, catching up with the cluster before denying it.
 
-        Args:
-            call: The caller's.
-            check: Whether the caller may.
-            go_on: Called with the caller, or with ``None`` if authentication is off; may raise `EtcdError`.
-            refused: Called with the reason instead.
+        ``go_on`` receives the caller, or ``None`` if authentication is disabled. ``refused`` receives any
+        `EtcdError` from the check or from ``go_on``.
         """
         try:
             caller = self.check(call, check) if self.auth.enabled else None
@@ -84,11 +66,7 @@ class Access:
             _go_on(caller, go_on, refused)
 
     def _admit_later(self, judged: _Judged) -> None:
-        """
-        Judge again once this member has caught up.
-
-        While there is no leader it cannot: then the client is told that, and may ask another member.
-        """
+        """Repeat the check after catching up. Without a leader, fail so that the client can fail over."""
         try:
             self._member.require_leader()
             self._member.read(self._judge_again, judged, None, for_learners=True)
@@ -104,11 +82,11 @@ class Access:
             _go_on(caller, judged.go_on, judged.refused)
 
     def for_users(self, call: Any, go_on: Callable[[], None]) -> None:
-        """An `Admit`: any user will do, but there must be one."""
+        """Run ``go_on`` if the caller is authenticated; see `Admit`."""
         self._admit_call(call, check_user, go_on)
 
     def for_root(self, call: Any, go_on: Callable[[], None]) -> None:
-        """An `Admit`: the user must have the role root."""
+        """Run ``go_on`` if the caller has the root role; see `Admit`."""
         self._admit_call(call, self.auth.check_root, go_on)
 
     def _admit_call(self, call: Any, check: Check, go_on: Callable[[], None]) -> None:
@@ -118,12 +96,7 @@ class Access:
             go_on()
 
     def admission(self, call: Any, check: Check) -> Deferred[Caller | None]:
-        """
-        Wait until a caller is admitted.
-
-        Raises:
-            EtcdError: The caller may not.
-        """
+        """Return a Deferred that fires with the authorized caller or fails with `EtcdError`."""
         admitted: Deferred[Caller | None] = Deferred()
         self.admit(call, check, admitted.callback, admitted.errback)
         return admitted
@@ -145,20 +118,13 @@ class Access:
 
     def propose(self, kind: str, raw: bytes, message: Any, call: Any, waiter: Waiter | None = None) -> None:
         """
-        Propose a request in its caller's name; see `EtcdServer.propose`.
+        Propose a request on behalf of its caller; see `EtcdServer.propose`.
 
-        The caller is checked here and once more when the request is applied.  So what is refused here costs
-        no entry, and what has changed since counts.
-
-        Args:
-            kind: As for `EtcdServer.propose`.
-            raw: Likewise.
-            message: Likewise.
-            call: The caller's; it ends if the request is refused.
-            waiter: Gets the response, or the refusal; ``call`` unless given.
+        Permissions are checked here, so that a denied request costs no Raft entry, and again on apply, in
+        case they changed. ``waiter`` (default: ``call``) receives the outcome.
 
         Raises:
-            EtcdError: As `EtcdServer.propose`, while authentication is off.
+            EtcdError: The proposal is rejected while authentication is disabled.
         """
         waiter = call if waiter is None else waiter
         if not self.auth.enabled:
@@ -177,7 +143,7 @@ class Access:
         self.may.check(kind, caller, message)
 
     def unless_changed(self, work: Work[Any], revision: int) -> Work[Any]:
-        """The same work, whose result is refused if users or roles have changed since a revision."""
+        """Run ``work``, and reject its result if the auth revision is no longer ``revision``."""
         result = yield from work
         if self.auth.enabled and revision not in (0, self.auth.revision):
             raise AuthOldRevisionError
@@ -185,19 +151,14 @@ class Access:
 
 
 def check_user(caller: Caller) -> None:
-    """
-    Check that a call says who makes it.
-
-    Raises:
-        UserEmptyError: It does not.
-    """
+    """Raise `UserEmptyError` if the caller is unauthenticated."""
     if not caller.revision:
         raise UserEmptyError
 
 
 @dataclass(frozen=True, slots=True)
 class _Judged:
-    """A call whose caller is judged again: the ``call`` of a linearizable read that reads nothing."""
+    """An authorization retry that waits for an empty linearizable read."""
 
     call: Any
     check: Check
@@ -205,7 +166,7 @@ class _Judged:
     refused: Callable[[EtcdError], None]
 
     def fail(self, code: Code, message: str) -> None:
-        """The member cannot catch up."""
+        """Reject the call because the member cannot catch up."""
         self.refused(EtcdError.told(code, message))
 
 

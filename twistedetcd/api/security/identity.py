@@ -1,4 +1,4 @@
-"""Who makes a call: by a token, or by the certificate that its client has shown."""
+"""Identification of callers by auth token or client certificate."""
 
 from __future__ import annotations
 
@@ -11,27 +11,20 @@ from twistedetcd.errors import InvalidAuthTokenError
 
 
 class Tokens(Protocol):
-    """A kind of tokens; see `twistedetcd.api.security.tokens`."""
+    """A token provider; see `twistedetcd.api.security.tokens`."""
 
     def caller(self, token: str) -> Caller | None:
-        """Who has a token; ``None`` if nobody has, or not any more."""
+        """Return a token's user, or ``None`` if it is invalid or expired."""
 
     def log_in(self, name: str) -> Deferred[bytes]:
-        """Give a user, whose password was right, a token; fires with the ``AuthenticateResponse``."""
+        """Issue a token to an authenticated user; fire with the ``AuthenticateResponse``."""
 
     def stop(self) -> None:
-        """Let go of timers, since the member stops."""
+        """Cancel timers at shutdown."""
 
 
 class Identity:
-    """
-    Tells who makes the calls of one member.
-
-    Args:
-        auth: The users.
-        tokens: The kind of tokens that they log in for.
-        certificates: Whether a client without a token is the user that its certificate names.
-    """
+    """Identifies callers by token or, failing that and with ``certificates``, by certificate common name."""
 
     def __init__(self, auth: AuthStore, tokens: Tokens, certificates: bool = False) -> None:
         self._auth = auth
@@ -40,12 +33,7 @@ class Identity:
         self._certificates = certificates
 
     def caller(self, call: Any) -> Caller:
-        """
-        Who makes a call; `NOBODY` if it does not say.
-
-        Raises:
-            InvalidAuthTokenError: Its token is nobody's.
-        """
+        """Return the caller, or `NOBODY` if anonymous. Raise `InvalidAuthTokenError` for a bad token."""
         terms = call.request.terms
         if terms is not None and terms.user is not None:
             return Caller(terms.user, self._auth.revision)
@@ -54,7 +42,7 @@ class Identity:
             if caller is None:
                 raise InvalidAuthTokenError
             return caller
-        # A gateway shows its own certificate, whoever asks it.
+        # A gateway presents its own certificate, not its client's.
         if self._certificates and not (terms is not None and terms.by_gateway):
             name = call.connection.common_name
             if name is not None:

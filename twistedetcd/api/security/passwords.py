@@ -1,8 +1,7 @@
 """
-Passwords and their bcrypt hashes.
+Password hashing with bcrypt.
 
-A hash takes some 70 ms of a core, on purpose, so it is made outside the reactor's thread, and only so many
-wait for one that a flood of them takes no memory and no other client's time.
+A hash takes about 70 ms of CPU time, so it runs outside the reactor thread, behind a bounded queue.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ WAITING_MAX = 1000
 COST = 10
 PASSWORD_BYTES_MAX = 72  # bcrypt's
 _SALT_LETTERS = "./" + string.ascii_uppercase + string.ascii_lowercase + string.digits  # six bits each
-_SALT_ENDS = ".Oeu"  # of the last of 128 bits there are two left
+_SALT_ENDS = ".Oeu"  # the last character encodes only two of the 128 bits
 
 
 class Passwords:
@@ -31,9 +30,9 @@ class Passwords:
     Hashes and checks passwords.
 
     Args:
-        run: Runs one at a time, or a few, where they hold up nobody.
-        cost: bcrypt's, the logarithm of how often it goes over a password.
-        draw: Returns a number below the one that it is given, for the salts; called where ``run`` runs.
+        run: Runs a function in a small thread pool.
+        cost: The bcrypt cost factor.
+        draw: Returns a random integer below its argument, for salts; called in that pool.
     """
 
     def __init__(
@@ -57,7 +56,7 @@ class Passwords:
 
     def matches(self, password: str, hashed: bytes, call: Call) -> Deferred[bool]:
         """
-        Whether a password has a hash; without one it takes as long, so that nobody learns who is a user.
+        Verify a password. A missing hash takes equally long, to prevent user enumeration.
 
         Raises:
             TooManyRequestsError: `WAITING_MAX` others wait already.
@@ -71,7 +70,7 @@ class Passwords:
         self._waiting += 1
 
         def in_time() -> Any:
-            if call.done:  # its client has gone, or given up
+            if call.done:  # disconnected or cancelled
                 raise TimeoutError
             return work()
 
@@ -84,7 +83,7 @@ class Passwords:
     def _hash(self, password: bytes) -> bytes:
         letters = [_SALT_LETTERS[self._draw(len(_SALT_LETTERS))] for _ in range(21)]
         letters.append(_SALT_ENDS[self._draw(len(_SALT_ENDS))])
-        # The beginning is that of etcd's own hashes: each reads the other's.
+        # etcd uses the same $2a$ prefix, so hashes are interchangeable.
         return bcrypt.hashpw(password, f"$2a${self._cost:02}${''.join(letters)}".encode())
 
     def _matches(self, password: bytes, hashed: bytes) -> bool:
@@ -96,11 +95,6 @@ class Passwords:
 
 
 def check_length(password: str) -> None:
-    """
-    Check that bcrypt sees all of a password.
-
-    Raises:
-        PasswordTooLongError: It does not.
-    """
+    """Raise `PasswordTooLongError` if bcrypt would truncate the password."""
     if len(password.encode()) > PASSWORD_BYTES_MAX:
         raise PasswordTooLongError

@@ -1,8 +1,7 @@
 """
-The tokens that users log in for: etcd's simple ones, and JSON Web Tokens (``--auth-token``).
+Auth token providers (``--auth-token``): simple tokens and JSON Web Tokens.
 
-A simple token is known to all members, and each counts for itself how long it has not been used.  A JWT is
-known to nobody: it says whose it is, since when and for how long, and is signed.
+Simple tokens are replicated, and each member tracks their idle time separately. JWTs are stateless.
 """
 
 from __future__ import annotations
@@ -29,18 +28,11 @@ from twistedetcd.server.wait import Reply
 
 PREFIX_LETTERS = 16  # drawn for each simple token
 SWEEP_SECONDS = 1.0
-KNOWN_MAX = 10_000  # signed tokens whose signature was checked; beyond, all are checked again
+KNOWN_MAX = 10_000  # size at which the cache of verified JWTs is cleared
 
 
 class SimpleTokens:
-    """
-    Tokens that mean nothing by themselves.
-
-    Args:
-        member: The member.
-        ttl_seconds: How long one lasts that is not used.
-        draw: Returns a number below the one that it is given, which nobody can guess.
-    """
+    """Opaque tokens that expire after ``ttl_seconds`` unused. ``draw`` must be cryptographically secure."""
 
     def __init__(
         self, member: EtcdServer, ttl_seconds: float = 300.0, draw: Callable[[int], int] = secrets.randbelow
@@ -50,11 +42,11 @@ class SimpleTokens:
         self._auth = member.auth
         self._ttl_seconds = ttl_seconds
         self._callers: dict[str, Caller] = {}
-        """Of tokens that were used since the last change of users or roles."""
+        """Callers by token, cached until users or roles change."""
         self._used: set[str] = set()
-        """Those that were used since the last look at what has expired."""
+        """Tokens used since the last expiry sweep."""
         self._until: dict[str, float] = {}
-        """When each expires, the first one first."""
+        """Expiry time by token, earliest first."""
         self._sweeping: IDelayedCall | None = None
         self._auth.on_changed.append(self._changed)
         self._changed()
@@ -73,7 +65,7 @@ class SimpleTokens:
             self._sweeping = None
 
     def caller(self, token: str) -> Caller | None:
-        """See `Tokens`; a use makes the token last longer."""
+        """Return a token's user, if any, and refresh its TTL."""
         caller = self._callers.get(token)
         if caller is None:
             name = self._auth.sessions.user_of.get(token)
@@ -98,7 +90,7 @@ class SimpleTokens:
             sessions.forget(token)
 
     def log_in(self, name: str) -> Deferred[bytes]:
-        """See `Tokens`: the members hear of it through the log."""
+        """Issue a token and replicate it through Raft."""
         letters = string.ascii_letters
         drawn = "".join([letters[self._draw(len(letters))] for _ in range(PREFIX_LETTERS)])
         request = InternalAuthenticateRequest(name=name, simple_token=drawn)
@@ -111,15 +103,10 @@ class SignedTokens:
     """
     JSON Web Tokens with the claims ``username``, ``revision`` and ``exp``.
 
-    They may be signed elsewhere, with a key whose public half is here.
-
-    Args:
-        member: The member.
-        options: What the operator has set.
-        wall: The wall clock, in seconds of Unix time, since that is what such tokens are about.
+    With only a public key, it verifies tokens signed elsewhere. ``wall`` returns Unix time, for expiry.
 
     Raises:
-        MemberError: A key cannot be used; the text names the file.
+        MemberError: A key is unusable; the message names the file.
     """
 
     _log = Logger()
@@ -140,7 +127,7 @@ class SignedTokens:
         return [_stamp(path) for path in (self._options.private_key_file, self._options.public_key_file)]
 
     def _current_keys(self) -> Keys:
-        """The keys in the files; ones that cannot be used leave in use what was read before."""
+        """Return the keys, reloading changed files. If that fails, keep the previous keys."""
         now = self._member.clock.seconds()
         if now - self._looked_at >= 1:
             self._looked_at = now
@@ -206,9 +193,9 @@ class SignedTokens:
 
 
 def _stamp(path: str) -> tuple[int, int, int] | None:
-    """What changes with a file; ``None`` if there is none."""
+    """Return a file's ctime, size and inode, or ``None`` if it is inaccessible."""
     try:
         found = os.stat(path)
-    except OSError:  # reading it will tell
+    except OSError:  # reported when the file is read
         return None
     return found.st_ctime_ns, found.st_size, found.st_ino
