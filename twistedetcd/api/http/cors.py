@@ -1,9 +1,4 @@
-"""
-Which web pages may use the pages of a member: by their origin, and by the name that they call it.
-
-A browser sends requests for any page that it shows.  The names keep out those that had their own host's name
-point to a member (DNS rebinding, CVE-2018-5702).
-"""
+"""CORS rules, and the ``Host`` allowlist that prevents DNS rebinding (CVE-2018-5702)."""
 
 from __future__ import annotations
 
@@ -15,20 +10,14 @@ _HEADERS = b"accept, content-type, authorization"
 
 
 class OriginPolicy:
-    """
-    The rules.
-
-    Args:
-        origins: Those whose pages may read answers, as ``scheme://host:port``; `ANY` for all.
-        hosts: The names that the member is called by without TLS; `ANY` for all.
-    """
+    """The allowed CORS origins (``scheme://host:port``) and non-TLS hostnames. `ANY` allows all."""
 
     def __init__(self, origins: Iterable[str] = (ANY,), hosts: Iterable[str] = (ANY,)) -> None:
         self._origins = frozenset(origin.encode() for origin in origins)
         self._hosts = frozenset(host.lower().encode() for host in hosts)
 
     def headers(self, origin: bytes | None) -> Mapping[bytes, bytes]:
-        """The headers that let a browser show an answer to a page of some origin."""
+        """Return the CORS headers for an origin; empty if it is not allowed."""
         allowed = (
             ANY.encode() if ANY.encode() in self._origins else origin if origin in self._origins else None
         )

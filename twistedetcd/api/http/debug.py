@@ -1,4 +1,4 @@
-"""What a process tells of itself below ``/debug/``: numbers always, stacks and profiles if wanted."""
+"""The ``/debug/`` endpoints: runtime statistics and, optionally, stack dumps and profiles."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from twistedetcd.server.member import EtcdServer
 VARS = b"/debug/vars"
 _PPROF = b"/debug/pprof/"
 _LISTED = _PPROF.removesuffix(b"/")
-"""Where some look for the list of profiles, and are sent on."""
+"""Redirects to the profile index."""
 _STATES = {
     Role.FOLLOWER: "StateFollower",
     Role.CANDIDATE: "StateCandidate",
@@ -39,14 +39,7 @@ LINES_MAX = 100
 
 
 class Debug(Page):
-    """
-    The pages, at etcd's paths.
-
-    Args:
-        member: The member.
-        clock: For how long a profile lasts.
-        profiles: Whether there are more than numbers: ``--enable-pprof``.
-    """
+    """Serves ``/debug/vars`` and, with ``profiles`` (``--enable-pprof``), ``/debug/pprof/``."""
 
     path = VARS
 
@@ -61,7 +54,6 @@ class Debug(Page):
         )
 
     def serves(self, path: bytes) -> bool:
-        """Whether there is such a page."""
         name = path.removeprefix(_PPROF)
         return path == VARS or (
             bool(self._pages)
@@ -147,7 +139,7 @@ def _collections() -> list[int]:
 
 
 def _command() -> list[str]:
-    """The program and what was typed behind it: `sys.argv` may have words that it has added for twistd."""
+    """Return the original command line, without the arguments added to `sys.argv` for twistd."""
     words, program = sys.orig_argv, sys.argv[0]
     return words[words.index(program) :] if program in words else words
 
@@ -165,6 +157,6 @@ def _threads() -> str:
 
 
 def _objects() -> str:
-    """Those that the garbage collector knows, by their types."""
+    """Count the objects tracked by the garbage collector, by type."""
     counts = Counter(type(one).__qualname__ for one in gc.get_objects())
     return "".join(f"{count:10} {name}\n" for name, count in counts.most_common(LINES_MAX))

@@ -1,4 +1,4 @@
-"""What the HTTP/1.1 pages share: a path, the methods that it allows, and errors as Go's server has them."""
+"""The base class of HTTP endpoints, with error responses that match Go's net/http."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ _MISDIRECTED = (
 
 
 class Page(Resource):
-    """Answers 404 for unknown paths; real pages override `path` and `get`."""
+    """An HTTP endpoint. Responds with 404 unless a subclass overrides `path` and `get`."""
 
     isLeaf = True
     path: bytes | None = None
     visitors: OriginPolicy | None = None
-    """Which pages of other origins may use it; ``None`` where no browser is expected."""
+    """The CORS and host policy; ``None`` disables both."""
     methods: tuple[bytes, ...] | None = (b"GET",)
     """The allowed methods; ``None`` for all."""
     compressed = False
-    """Whether clients that ask for it get the answer compressed."""
+    """Whether responses are gzipped for clients that accept it."""
 
     def __init__(self, member: EtcdServer) -> None:
         super().__init__()
@@ -66,16 +66,16 @@ class Page(Resource):
         return self.get(request)
 
     def serves(self, path: bytes) -> bool:
-        """Whether there is such a page: no trailing slash, and nothing below, unless overridden."""
+        """Return whether this endpoint serves a path; by default, only an exact match."""
         return path == self.path
 
     def get(self, request: Request) -> bytes | int:
-        """Answer a GET."""
+        """Return the response body, or ``NOT_DONE_YET``."""
         raise NotImplementedError
 
 
 def _cleaned(path: bytes) -> bytes:
-    """A path without empty parts and dots; clients that wrote them are sent there, as by Go's server."""
+    """Normalize a path by resolving empty and dot segments, as Go's net/http does."""
     if b"//" not in path and b"/." not in path:
         return path
     cleaned = normpath(b"/" + path.lstrip(b"/"))
@@ -83,21 +83,21 @@ def _cleaned(path: bytes) -> bytes:
 
 
 def text(request: Request, body: bytes) -> bytes:
-    """Answer with plain text."""
+    """Set the headers of a plain-text response and return its body."""
     request.setHeader(b"Content-Type", b"text/plain; charset=utf-8")
     request.setHeader(b"Content-Length", b"%d" % len(body))
     return body
 
 
 def error(request: Request, status: int, body: bytes) -> bytes:
-    """Answer with a status that is not 200, and with plain text that no browser takes for anything else."""
+    """Prepare a plain-text error response with MIME sniffing disabled."""
     request.setResponseCode(status, b"Misdirected Request" if status == 421 else None)
     request.setHeader(b"X-Content-Type-Options", b"nosniff")
     return text(request, body)
 
 
 def later(request: Any, body: Deferred[bytes]) -> int:
-    """Answer when ``body`` fires, unless the client has hung up by then; if it fails, with status 500."""
+    """Respond when ``body`` fires, unless the client has disconnected. A failure becomes a 500."""
     gone: list[object] = []
     request.notifyFinish().addErrback(gone.append)
 

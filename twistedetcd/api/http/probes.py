@@ -1,9 +1,7 @@
 """
-The pages that monitors and Kubernetes ask how the member is: ``/health``, ``/livez`` and ``/readyz``.
+The health endpoints ``/health``, ``/livez`` and ``/readyz``.
 
-A check is a function in `CHECKS`, named there as its line in the answer is.
-
-Yours to change: add a check, and name it among those of a page.
+To add a check, register it in `CHECKS` under the name to report; `probes` assigns checks to endpoints.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ from twistedetcd.errors import BackendError, EtcdError
 from twistedetcd.server.member import EtcdServer
 
 Check = Callable[[EtcdServer], "str | Deferred[str]"]
-"""Returns why it fails; an empty text if it passes."""
+"""A health check: returns the failure reason, or an empty string on success."""
 _log = Logger()
 
 
@@ -68,35 +66,34 @@ CHECKS: dict[str, Check] = {
 
 
 async def reason_of(name: str, member: EtcdServer) -> str:
-    """Why a check fails, if it does."""
+    """Run a health check and return its failure reason, or an empty string."""
     reason = CHECKS[name](member)
     return reason if isinstance(reason, str) else await reason
 
 
 class Results(Collector):
-    """How many checks passed and failed, under etcd's names."""
+    """Prometheus collector for health check results."""
 
     def __init__(self) -> None:
         self.health = Counter({True: 0, False: 0})
-        """Of ``/health``: how often a member was healthy."""
+        """Counts of ``/health`` requests by outcome."""
         self._checks: Counter[tuple[str, str, bool]] = Counter()
         self._last: dict[tuple[str, str], bool] = {}
 
     def add(self, page: str, check: str, passed: bool) -> None:
-        """Count one of ``/livez`` or ``/readyz``."""
+        """Record the result of a ``/livez`` or ``/readyz`` check."""
         self._checks[page, check, passed] += 1
         self._last[page, check] = passed
 
     def collect(self) -> Iterator[Metric]:
-        """Read what was counted by now."""
-        yield counter("etcd_server_health_success", "Times that /health was good.", self.health[True])
-        yield counter("etcd_server_health_failures", "Times that it was not.", self.health[False])
+        yield counter("etcd_server_health_success", "Successful /health checks.", self.health[True])
+        yield counter("etcd_server_health_failures", "Failed /health checks.", self.health[False])
         if self._last:
             last = [({"type": page, "name": name}, passed) for (page, name), passed in self._last.items()]
-            yield gauges("etcd_server_healthcheck", "The last result of each check.", last)
+            yield gauges("etcd_server_healthcheck", "Latest result of each health check (1 = passed).", last)
             yield counters(
                 "etcd_server_healthchecks_total",
-                "How often each check was made.",
+                "Health checks run, by result.",
                 [
                     ({"type": page, "name": name, "status": "success" if passed else "error"}, count)
                     for (page, name, passed), count in self._checks.items()
@@ -105,7 +102,7 @@ class Results(Collector):
 
 
 class Health(Page):
-    """Healthy while no alarm is active, there is a leader, and a linearizable read comes back."""
+    """``/health``: requires no active alarm, a leader and a successful linearizable read."""
 
     path = b"/health"
 
@@ -135,15 +132,7 @@ class Health(Page):
 
 
 class Checks(Page):
-    """
-    Checks that all have to pass; each has a page of its own below.
-
-    Args:
-        member: The member.
-        results: Where they are counted.
-        name: The page's name, without a slash.
-        checks: Names of `CHECKS`.
-    """
+    """An endpoint ``/<name>`` that requires all its checks to pass. ``/<name>/<check>`` runs just one."""
 
     def __init__(self, member: EtcdServer, results: Results, name: str, checks: Sequence[str]) -> None:
         super().__init__(member)
@@ -167,7 +156,7 @@ class Checks(Page):
         return later(request, Deferred.fromCoroutine(self._answer(request, checks, "verbose" in query)))
 
     async def _answer(self, request: Request, checks: Sequence[str], verbose: bool) -> bytes:
-        # All begin at once, so that they share their turn.
+        # Run the checks concurrently.
         begun = [(check, Deferred.fromCoroutine(reason_of(check, self._member))) for check in checks]
         lines, healthy = "", True
         for check, outcome in begun:
@@ -182,13 +171,13 @@ class Checks(Page):
 
 
 def _query(request: Request) -> dict[str, list[str]]:
-    """The parameters; unlike in ``request.args``, those without a value are there too."""
+    """Parse the query string, keeping the valueless parameters that ``request.args`` drops."""
     written = request.uri.partition(b"?")[2].decode("utf-8", "replace")
     return parse_qs(written, keep_blank_values=True)
 
 
 def probes(member: EtcdServer, results: Results) -> list[Page]:
-    """The pages of a member."""
+    """Build a member's health endpoints."""
     return [
         Health(member, results),
         Checks(member, results, "livez", ["serializable_read"]),

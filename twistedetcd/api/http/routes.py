@@ -1,9 +1,4 @@
-"""
-The pages of the client port and the peer port.
-
-Clients get ``/version``, ``/metrics``, those in ``probes.py``, and the API as JSON below ``/v3/``; members
-``/members``, ``/version`` and ``/downgrade/enabled``.
-"""
+"""The HTTP sites of the client, peer and metrics ports."""
 
 from __future__ import annotations
 
@@ -48,7 +43,7 @@ class _Version(Page):
 
 
 class _MetricsPage(Page):
-    """Any method is answered, as by etcd."""
+    """Serves ``/metrics`` for any HTTP method, as etcd does."""
 
     path = b"/metrics"
     methods = None
@@ -78,7 +73,7 @@ class _Members(Page):
 
 
 class _Downgrade(Page):
-    """Whether the cluster is being downgraded, for members of etcd's kind: the answer is linearizable."""
+    """Reports to etcd peers, linearizably, whether a downgrade is in progress."""
 
     path = b"/downgrade/enabled"
 
@@ -98,7 +93,7 @@ class _Root(Resource):
         self._elsewhere = Page(member)
         self._elsewhere.visitors = visitors
         for page in pages:
-            assert page.path is not None, "it stands somewhere"
+            assert page.path is not None, "an endpoint needs a path"
             page.visitors = visitors
             resource = EncodingResourceWrapper(page, [GzipEncoderFactory()]) if page.compressed else page
             self.putChild(page.path.split(b"/")[1], resource)
@@ -120,22 +115,14 @@ def site(
     body_bytes_max: int = BODY_BYTES_MAX,
 ) -> Site:
     """
-    The HTTP side of the client port.
+    Build the client port's site: version, metrics, health, debug and JSON gateway endpoints.
 
-    Args:
-        member: The member.
-        clock: For time limits.
-        counters: As for `Metrics`.
-        feature_gates: Likewise.
-        gateway: Serves the API as JSON.
-        visitors: Which pages of others may use them; all unless given.
-        profiles: As for `Debug`.
-        more: Collect what else is among the metrics.
-        own: Pages of an application, by the first part of their path.
-        body_bytes_max: The longest body of a request for them.
+    ``visitors`` allows all origins by default, ``profiles`` enables pprof and ``more`` adds metric
+    collectors. ``own`` maps first path segments to application resources, whose request bodies are limited by
+    ``body_bytes_max``.
 
     Raises:
-        MemberError: One of them would take the place of a page of the member.
+        MemberError: An application resource conflicts with a built-in endpoint.
     """
     results = Results()
     metrics = Metrics(member, counters, feature_gates, results, *more)
@@ -166,7 +153,7 @@ def scraped_site(
     feature_gates: Sequence[str] = (),
     more: Sequence[Collector] = (),
 ) -> Site:
-    """Metrics and probes alone, for ``--listen-metrics-urls``; see `site`."""
+    """Build the metrics and health site for ``--listen-metrics-urls``."""
     results = Results()
     pages = [
         *probes(member, results),
@@ -176,6 +163,6 @@ def scraped_site(
 
 
 def peer_site(member: EtcdServer, clock: IReactorTime) -> Site:
-    """The HTTP side of the peer port."""
+    """Build the peer port's site: ``/members``, ``/version`` and ``/downgrade/enabled``."""
     pages = [_Members(member), _Version(member), _Downgrade(member)]
     return BoundedSite(_Root(member, pages, None), clock)

@@ -1,6 +1,4 @@
-"""
-Who asked for what, and what came of it: a line for each call, in a file of its own or in the member's log.
-"""
+"""The audit log: one record per call with its user, request and result."""
 
 from __future__ import annotations
 
@@ -27,19 +25,14 @@ _log = Logger()
 
 
 class Log(Protocol):
-    """Where the lines go."""
+    """A text file that receives audit records."""
 
     def write(self, line: str) -> object:
         """Write one line."""
 
 
 class JSONLines:
-    """
-    Writes lines to a file.
-
-    Args:
-        log: The file; a line that it does not take is lost, and the first of a row of them is reported.
-    """
+    """Writes records as JSON lines. Failed writes are dropped; the first of each series is logged."""
 
     def __init__(self, log: Log) -> None:
         self._lines = log
@@ -56,7 +49,7 @@ class JSONLines:
 
 
 def in_debug_log(line: Mapping[str, Any]) -> None:
-    """Write a line to the member's log, on the level debug."""
+    """Write an audit record to the member's log at debug level."""
     details = {name: value for name, value in line.items() if name != "time"}
     log_event(_log.debug, "request stats", **details | {"request": json.dumps(line["request"])})
 
@@ -64,13 +57,9 @@ def in_debug_log(line: Mapping[str, Any]) -> None:
 @implementer(ICallLink)
 class Audit:
     """
-    Writes a line for each call.
+    An interceptor that passes an audit record for each call to ``take``.
 
-    Args:
-        take: Takes the lines, as `JSONLines` and `in_debug_log` do.
-        identity: Tells who makes a call.
-        wall: The wall clock, in seconds of Unix time.
-        now: One for durations.
+    ``wall`` returns Unix time for timestamps; ``now`` measures durations.
     """
 
     def __init__(
@@ -116,16 +105,15 @@ class Audit:
         return Method(unary=unary) if served.unary is not None else Method(stream=stream)
 
     def user(self, call: Any) -> str:
-        """Who makes a call; asked when it comes, since it may end its own token."""
+        """Return the caller's name. Call this on arrival: a request may invalidate its own token."""
         try:
             return self._identity.caller(call).name
         except EtcdError:
-            return ""  # the result says that the token was nobody's
+            return ""  # the result records the invalid token
 
     def write(
         self, user: str, path: str, about: Sequence[Any], result: str, revision: int, seconds: float
     ) -> None:
-        """Write a line."""
         self._take(
             {
                 "time": datetime.fromtimestamp(self._wall(), UTC).isoformat(timespec="milliseconds"),
@@ -140,7 +128,7 @@ class Audit:
 
 
 def _read(parse: Callable[[bytes], Message], raw: bytes) -> list[Any]:
-    """What a request is about; nothing if it cannot be read."""
+    """Summarize a request for the audit log; return an empty list if it is malformed."""
     try:
         return list(subjects([parse(raw)]))
     except DecodeError:

@@ -19,7 +19,7 @@ from twistedetcd.protocols.grpc import Call, Method, Receiver
 _log = Logger()
 
 Ended: TypeAlias = Callable[[Code, bytes], None]
-"""Called once, when a call ends, with its status and the beginning of its answer, if there is only one."""
+"""Called once when a call ends, with its status and, if unary, the start of its response."""
 
 
 def notify(observer: Callable[..., object], *arguments: Any) -> None:
@@ -72,7 +72,7 @@ class EndingCall(_CallProxy):
         self._ended: Ended | None = ended
 
     def end(self, code: Code, answer: bytes = b"") -> None:
-        """Tell that the call ends, once."""
+        """Report the call's completion, at most once."""
         ended, self._ended = self._ended, None
         if ended is not None:
             notify(ended, code, answer)
@@ -99,14 +99,7 @@ class EndingCall(_CallProxy):
 
 
 class EndingReceiver:
-    """
-    The receiver of a streaming call that tells when it ends.
-
-    Args:
-        receiver: The receiver.
-        call: The call.
-        heard: Called with each message of the client, if given.
-    """
+    """A stream receiver that reports cancellation to ``call`` and each request message to ``heard``."""
 
     def __init__(
         self, receiver: Receiver, call: EndingCall, heard: Callable[[bytes], None] | None = None

@@ -1,4 +1,4 @@
-"""How many requests each user may make."""
+"""Per-user rate limiting."""
 
 from __future__ import annotations
 
@@ -13,20 +13,15 @@ from twistedetcd.interfaces import ICallLink
 from twistedetcd.protocols.grpc import Call, Method, Receiver
 
 NEVER_LIMITED = ("/etcdserverpb.Lease/", "/etcdserverpb.KV/Compact", "/etcdserverpb.Maintenance/Alarm")
-"""What keeps keys alive, or makes room."""
+"""Exempt methods: they keep leases alive or recover from a full database."""
 
 
 @implementer(ICallLink)
 class UserLimits:
     """
-    Refuses requests of a user who makes too many; those without a user count as one.
+    An interceptor that limits each user's request rate. Anonymous callers share one limit.
 
-    A user may make as many at once as in a second.  A stream counts as one request when it is opened.
-
-    Args:
-        per_second: How many each may make.
-        identity: Tells who makes a call.
-        now: The clock.
+    The burst size is ``per_second``. Opening a stream counts as one request.
     """
 
     def __init__(self, per_second: int, identity: Identity, now: Callable[[], float]) -> None:
@@ -34,7 +29,7 @@ class UserLimits:
         self._identity = identity
         self._now = now
         self._spent: dict[str, tuple[float, float]] = {}
-        """By user: when, and how many requests too many for that time; forgotten when that is none."""
+        """The leaky bucket of each user: its last update time and level."""
 
     def around(self, path: str, served: Method) -> Method:
         """See `ICallLink.around`."""
@@ -59,7 +54,7 @@ class UserLimits:
         try:
             name = self._identity.caller(call).name
         except EtcdError:
-            name = ""  # refused for that later
+            name = ""  # the handler rejects the invalid token
         now = self._now()
         since, spent = self._spent.get(name, (now, 0.0))
         spent = max(0.0, spent - (now - since) * self._per_second)

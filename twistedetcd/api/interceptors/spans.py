@@ -1,8 +1,7 @@
 """
-Brings spans to an OpenTelemetry collector, by OTLP over gRPC.
+Exports spans to an OpenTelemetry collector with OTLP over gRPC.
 
-The SDK's own processor and exporter report to Python's `logging`, and may take half a minute to end.  These
-report to the member's log, and are quick to end.
+The SDK's processor and exporter are not used: they log through `logging` and can delay shutdown by 30 s.
 """
 
 from __future__ import annotations
@@ -25,25 +24,20 @@ from twisted.python.failure import Failure
 from twistedetcd.interfaces import RunInThread
 
 SPANS_MAX = 4096
-"""How many wait for the collector; those that come then are lost."""
+"""Capacity of the export queue; further spans are dropped."""
 BATCH_SPANS_MAX = 512
 SEND_SECONDS = 0.2
-"""How often what waits is sent."""
+"""Interval between exports."""
 ANSWER_SECONDS_MAX = 10.0
 RECONNECT_SECONDS_MAX = 5.0
 LAST_SECONDS_MAX = 1.0
-"""How long a member that ends still sends spans."""
+"""Time allowed for flushing spans at shutdown."""
 WARNING_SECONDS = 300.0
 """The least time between two warnings."""
 
 
 class Collector:
-    """
-    A connection to a collector; made when it is needed, and again when it was lost.
-
-    Args:
-        address: Host and port.
-    """
+    """A connection to the collector at ``host:port``, opened lazily and reopened when lost."""
 
     def __init__(self, address: str) -> None:
         reconnect = ("grpc.max_reconnect_backoff_ms", int(RECONNECT_SECONDS_MAX * 1000))
@@ -51,28 +45,16 @@ class Collector:
         self._service = TraceServiceStub(self._channel)
 
     def export(self, spans: Sequence[ReadableSpan]) -> None:
-        """
-        Send spans, and wait for the answer.
-
-        Raises:
-            RpcError: The collector did not take them.
-        """
+        """Send spans and block until they are accepted; raise ``RpcError`` otherwise."""
         self._service.Export(encode_spans(spans), timeout=ANSWER_SECONDS_MAX)
 
     def close(self) -> None:
-        """Hang up; an `export` in another thread fails at once."""
+        """Close the connection, failing any `export` in flight."""
         self._channel.close()
 
 
 class SpanQueue(SpanProcessor):
-    """
-    Spans that have ended, until a thread has sent them.
-
-    Args:
-        export: Sends some; raises ``RpcError`` if they were not taken.
-        clock: The reactor.
-        run_in_thread: Runs it.
-    """
+    """Queues finished spans and passes them in a thread to ``export``, which may raise ``RpcError``."""
 
     _log = Logger()
 
@@ -92,20 +74,20 @@ class SpanQueue(SpanProcessor):
         self._ended: Deferred[Any] = self._sending.start(SEND_SECONDS, now=False)
 
     def on_end(self, span: ReadableSpan) -> None:
-        """Take a span."""
+        """Queue a finished span, or drop it if the queue is full."""
         if len(self._waiting) < SPANS_MAX:
             self._waiting.append(span)
         else:
             self._warn(f"{SPANS_MAX} wait for it")
 
     def finish(self) -> Deferred[None]:
-        """Send what waits, and no more after it.  Fires after `LAST_SECONDS_MAX` at the latest."""
+        """Flush the queue and stop, within `LAST_SECONDS_MAX`."""
         self._sending.stop()
         self._ended.addCallback(lambda _: self._send())
         return self._ended.addTimeout(LAST_SECONDS_MAX, self._clock).addErrback(self._give_up)
 
     def close(self) -> None:
-        """Send no more."""
+        """Discard the queued spans and stop exporting."""
         self._waiting.clear()
         if self._sending.running:
             self._sending.stop()
@@ -114,7 +96,7 @@ class SpanQueue(SpanProcessor):
         return Deferred.fromCoroutine(self._send_all())
 
     async def _send_all(self) -> None:
-        """Send all that waits, unless the collector cannot be reached: then it goes on waiting."""
+        """Export the queued spans, keeping them if the collector is unreachable."""
         while self._waiting:
             batch = self._waiting[:BATCH_SPANS_MAX]
             try:

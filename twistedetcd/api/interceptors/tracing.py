@@ -1,5 +1,5 @@
 """
-The part of ``--enable-distributed-tracing``: each call of a client is a span.
+The ``--enable-distributed-tracing`` plugin: one span per client call.
 
 It needs the packages of the extra ``tracing``.  Names, attributes and statuses are those of otelgrpc 0.59, as
 etcd 3.6 has them.
@@ -28,7 +28,7 @@ from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc import Call, Method, Receiver
 
 RATE_MAX = 1_000_000
-"""``--distributed-tracing-sampling-rate`` is how many calls are traced, of so many."""
+"""The denominator of ``--distributed-tracing-sampling-rate``."""
 FAULTS = {
     Code.UNKNOWN,
     Code.DEADLINE_EXCEEDED,
@@ -37,20 +37,16 @@ FAULTS = {
     Code.UNAVAILABLE,
     Code.DATA_LOSS,
 }
-"""What a span has as an error; the other statuses are the client's own doing."""
+"""Status codes that mark a span as failed; the others are client errors."""
 _FIELDS = {b"traceparent": "traceparent", b"tracestate": "tracestate"}
-"""What tells of a caller's trace, by W3C Trace Context."""
+"""The W3C Trace Context headers."""
 
 
 def tracer_of(config: Config, processor: SpanProcessor) -> Tracer:
     """
-    Make a tracer that belongs to one member, whatever else the process traces.
+    Build a member's tracer, independent of the process's global one.
 
-    As with etcd, its spans also have what the variable ``OTEL_RESOURCE_ATTRIBUTES`` says.
-
-    Args:
-        config: The member's.
-        processor: Takes the spans that are sampled.
+    As in etcd, spans include the attributes in the ``OTEL_RESOURCE_ATTRIBUTES`` environment variable.
 
     Raises:
         MemberError: The sampling rate is out of range.
@@ -73,12 +69,9 @@ def tracer_of(config: Config, processor: SpanProcessor) -> Tracer:
 @implementer(ICallLink)
 class Tracing:
     """
-    A link that has a span for each call, in the caller's trace if there is one.
+    An interceptor that creates a span per call, in the caller's trace if there is one.
 
-    It is the outermost, since a call tells only that one when its client gives up.
-
-    Args:
-        tracer: Makes the spans, and decides which are recorded.
+    It must be the outermost interceptor, because only that one is notified of cancellation.
     """
 
     def __init__(self, tracer: Tracer) -> None:
@@ -115,7 +108,7 @@ class Tracing:
         return Method(unary=unary) if served.unary is not None else Method(stream=stream)
 
     def _caller(self, call: Call) -> Context:
-        """The span that a call comes from; never the current one of the process, which is somebody else's."""
+        """Extract the parent span from the request headers, ignoring the process's current span."""
         fields = {
             _FIELDS[name]: value.decode("latin-1") for name, value in call.request.headers if name in _FIELDS
         }
@@ -134,7 +127,7 @@ class _TracedCall(EndingCall):
 
 
 def _end(span: Span, code: Code, answer: bytes = b"") -> None:
-    """End a span, unless its client has given up before."""
+    """End a span, unless cancellation has already ended it."""
     if span.is_recording():
         span.set_attribute("rpc.grpc.status_code", int(code))
         span.end()

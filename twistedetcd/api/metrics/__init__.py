@@ -1,12 +1,7 @@
 """
-The metrics of ``/metrics``, under etcd's names.
+Prometheus metrics with etcd's names and labels, on which dashboards and alerts depend.
 
-All values are read when the page is requested.  The parts of a member count what they do, where that costs
-next to nothing; the modules here know etcd's names.  What only etcd has, its proxy for one, is always 0.
-
-Yours to change: the help texts.
-With care: names and labels; dashboards and alerts look for them.
-Never: work for a metric on the way of a request.
+Components keep only cheap counters. All other work happens at scrape time, never on the request path.
 """
 
 from __future__ import annotations

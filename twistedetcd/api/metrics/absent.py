@@ -1,8 +1,7 @@
 """
-Metrics of what only etcd has: always 0, or empty, so that dashboards find them.
+Always-zero metrics that keep etcd dashboards working.
 
-Its proxy, the tree of its old API, what its engine does in a commit besides writing, and the index that it
-compacts apart from the store.
+They cover etcd's gRPC proxy, v2 store, bbolt commit phases and separate index compaction.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from prometheus_client.core import Metric
 from twistedetcd.api.metrics.families import counter, counters, gauge, histogram
 from twistedetcd.util.statistics import Histogram, disk_times
 
-_TEXT = "What this is about does not exist here."
+_TEXT = "Always zero; exported for compatibility with etcd."
 _GAUGES = (
     "etcd_grpc_proxy_cache_hits_total",
     "etcd_grpc_proxy_cache_keys_total",
@@ -42,7 +41,6 @@ _HISTOGRAMS = {
 
 
 def collect() -> Iterator[Metric]:
-    """Return them."""
     for name in _GAUGES:
         yield gauge(name, _TEXT, 0)
     for name in _COUNTERS:

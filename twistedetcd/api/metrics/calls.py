@@ -23,14 +23,14 @@ _STREAMS = {"Watch": "watch", "LeaseKeepAlive": "lease-keepalive"}
 
 
 class Label(NamedTuple):
-    """What calls are counted by."""
+    """The key under which gRPC calls are counted."""
 
     path: str
     client_version: str
 
 
 def label(request: Request) -> Label | None:
-    """The label of a request; ``None`` if it is no call of a method that exists."""
+    """Return a request's counter key, or ``None`` for an invalid request or unknown method."""
     path = (request.metadata(b":path") or b"").decode("latin-1")
     if path not in METHODS or request.refusal is not None:
         return None
@@ -39,7 +39,6 @@ def label(request: Request) -> Label | None:
 
 
 def collect(counters_: CallCounters) -> Iterator[Metric]:
-    """Read what became of the calls."""
     started: Counter[str] = Counter()
     received: Counter[str] = Counter()
     sent: Counter[str] = Counter()
@@ -57,19 +56,19 @@ def collect(counters_: CallCounters) -> Iterator[Metric]:
             handled[path, code] += count
     labels = {path: labels_of(method) for path, method in METHODS.items()}
     for name, text, values in (
-        ("grpc_server_started_total", "Calls begun.", started),
-        ("grpc_server_msg_received_total", "Messages received.", received),
-        ("grpc_server_msg_sent_total", "Messages sent.", sent),
+        ("grpc_server_started_total", "gRPC calls started.", started),
+        ("grpc_server_msg_received_total", "gRPC messages received from clients.", received),
+        ("grpc_server_msg_sent_total", "gRPC messages sent to clients.", sent),
     ):
         yield counters(name, text, [(labels[path], values[path]) for path in METHODS])
     yield counters(
         "grpc_server_handled_total",
-        "Calls ended, by their status.",
+        "gRPC calls completed, by status code.",
         [({**labels[path], "grpc_code": _CODES[code]}, count) for (path, code), count in handled.items()],
     )
     yield counters(
         "etcd_server_client_requests_total",
-        "Calls, by the version of the client.",
+        "gRPC calls by client API version.",
         [
             ({"type": kind, "client_api_version": version}, count)
             for (kind, version), count in versions.items()
@@ -77,7 +76,7 @@ def collect(counters_: CallCounters) -> Iterator[Metric]:
     )
     yield counters(
         "etcd_network_server_stream_failures_total",
-        "Streams that failed.",
+        "Watch and lease keepalive streams that failed.",
         [
             ({"Type": "receive", "API": _STREAMS[METHODS[path].name]}, count)
             for (path, code), count in handled.items()
@@ -86,9 +85,9 @@ def collect(counters_: CallCounters) -> Iterator[Metric]:
         ],
     )
     yield counter(
-        "etcd_network_client_grpc_received_bytes_total", "Bytes from clients.", counters_.received_bytes
+        "etcd_network_client_grpc_received_bytes_total", "gRPC bytes received.", counters_.received_bytes
     )
-    yield counter("etcd_network_client_grpc_sent_bytes_total", "Bytes to clients.", counters_.sent_bytes)
+    yield counter("etcd_network_client_grpc_sent_bytes_total", "gRPC bytes sent.", counters_.sent_bytes)
 
 
 def _kind(method: Method) -> str:

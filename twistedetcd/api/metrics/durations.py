@@ -1,4 +1,4 @@
-"""How long calls take, by method: the part of ``--metrics=extensive``."""
+"""Per-method latency histograms for ``--metrics=extensive``."""
 
 from __future__ import annotations
 
@@ -19,17 +19,12 @@ from twistedetcd.protocols.grpc import Call, Method, Receiver
 from twistedetcd.util.statistics import Histogram
 
 BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
-"""Those of Prometheus' clients, which etcd leaves as they are."""
+"""Prometheus's default buckets, as in etcd."""
 
 
 @implementer(ICallLink)
 class CallTimes(Collector):
-    """
-    A link that measures each call.
-
-    Args:
-        now: The clock.
-    """
+    """An interceptor that measures call latency."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
@@ -62,9 +57,8 @@ class CallTimes(Collector):
         return []
 
     def collect(self) -> Iterator[Metric]:
-        """Read what was measured."""
         yield histograms(
             "grpc_server_handling_seconds",
-            "How long calls took.",
+            "Latency of gRPC calls.",
             [(labels_of(METHODS[path]), times) for path, times in self._times.items()],
         )

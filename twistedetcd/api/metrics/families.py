@@ -1,4 +1,4 @@
-"""Makes Prometheus' metric families of plain values."""
+"""Builders of Prometheus metric families."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ NO_LABELS: Mapping[str, str] = {}
 
 
 def gauges(name: str, text: str, values: Labelled) -> Metric:
-    """A family of gauges."""
     metric = Metric(name, text, "gauge")
     for labels, value in values:
         metric.add_sample(name, dict(labels), float(value))
@@ -31,10 +30,9 @@ def gauge(name: str, text: str, value: float) -> Metric:
 
 def counters(name: str, text: str, values: Labelled) -> Metric:
     """
-    A family of counters.
+    Build a counter family.
 
-    Prometheus' client for Python has none whose name does not end with ``_total``.  To it, they are of a type
-    that is not known; `page` says what they are.
+    prometheus_client requires a ``_total`` suffix, so other counters are untyped until `page` corrects them.
     """
     metric = Metric(name.removesuffix("_total"), text, "counter" if name.endswith("_total") else "unknown")
     for labels, value in values:
@@ -43,8 +41,8 @@ def counters(name: str, text: str, values: Labelled) -> Metric:
 
 
 def page(registry: Collector) -> bytes:
-    """All that is collected, in Prometheus' text format."""
-    return generate_latest(registry).replace(b" untyped\n", b" counter\n")  # a line that only types end so
+    """Render a registry in the Prometheus text format."""
+    return generate_latest(registry).replace(b" untyped\n", b" counter\n")  # matches only TYPE lines
 
 
 def counter(name: str, text: str, value: float) -> Metric:
@@ -53,7 +51,6 @@ def counter(name: str, text: str, value: float) -> Metric:
 
 
 def histograms(name: str, text: str, values: Iterable[tuple[Mapping[str, str], Histogram]]) -> Metric:
-    """A family of histograms."""
     return distributions(name, text, ((labels, one.buckets(), one.total) for labels, one in values))
 
 
@@ -65,14 +62,7 @@ def histogram(name: str, text: str, value: Histogram) -> Metric:
 def distributions(
     name: str, text: str, values: Iterable[tuple[Mapping[str, str], Sequence[tuple[float, int]], float]]
 ) -> Metric:
-    """
-    A family of histograms.
-
-    Args:
-        name: Its name.
-        text: What it means.
-        values: The labels of each, pairs of a bound and how many values were at most that, and their sum.
-    """
+    """Build a histogram family from ``(labels, [(upper bound, cumulative count), ...], sum)`` tuples."""
     metric = Metric(name, text, "histogram")
     for labels, buckets, total in values:
         for bound, count in buckets:

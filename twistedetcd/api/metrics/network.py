@@ -1,4 +1,4 @@
-"""Metrics of the other members, and of the stores that members send each other."""
+"""Metrics of peer connections and snapshot transfers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from twistedetcd.server.storage.snapshot_stats import SnapshotStats, merged
 
 
 def collect(member: EtcdServer) -> Iterator[Metric]:
-    """Read what a member knows of the others."""
     ourselves, cluster = f"{member.identity.id:x}", member.cluster
     known = dict.fromkeys(cluster.removed, 0) | {one.id: 1 for one in cluster.members}
     yield gauges(
@@ -24,16 +23,16 @@ def collect(member: EtcdServer) -> Iterator[Metric]:
     yield from _shipments("send", "To", member.clustering.peers.sent)
     yield from _shipments("receive", "From", member.exchange.received)
     received = merged(member.exchange.received.values())
-    yield histogram("etcd_snap_db_save_total_duration_seconds", "Time to take a store in.", received)
-    yield histogram("etcd_snap_db_fsync_duration_seconds", "The same: it is synced at its end.", received)
+    yield histogram("etcd_snap_db_save_total_duration_seconds", "Snapshot receive time.", received)
+    yield histogram("etcd_snap_db_fsync_duration_seconds", "Time to receive and fsync a snapshot.", received)
     yield histogram(
         "etcd_disk_backend_snapshot_duration_seconds",
-        "Time to send a client the store.",
+        "Time to stream a snapshot to a client.",
         member.exchange.streamed,
     )
     yield gauge(
         "etcd_server_snapshot_apply_in_progress_total",
-        "Whether a store takes the place of this one.",
+        "1 while a database snapshot is being installed.",
         member.exchange.installing,
     )
 
@@ -43,37 +42,37 @@ def _traffic(member: EtcdServer, ourselves: str) -> Iterator[Metric]:
     both = {name: {"Local": ourselves, "Remote": name} for name in peers}
     yield gauges(
         "etcd_network_active_peers",
-        "Whether it is connected.",
+        "1 if the peer is connected.",
         [(both[name], peer.active) for name, peer in peers.items()],
     )
     yield counters(
         "etcd_network_peer_sent_bytes_total",
-        "Bytes sent.",
+        "Bytes sent to each peer.",
         [({"To": name}, peer.sent_bytes) for name, peer in peers.items()],
     )
     yield counters(
         "etcd_network_peer_received_bytes_total",
-        "Bytes received.",
+        "Bytes received from each peer.",
         [({"From": name}, peer.received_bytes) for name, peer in peers.items()],
     )
     yield counters(
         "etcd_network_peer_sent_failures_total",
-        "Times something was dropped.",
+        "Dropped sends to each peer.",
         [({"To": name}, peer.sent_failures) for name, peer in peers.items()],
     )
     yield counters(
         "etcd_network_disconnected_peers_total",
-        "Times that it was connected, and then not any more.",
+        "Disconnections from each peer.",
         [(both[name], peer.disconnections) for name, peer in peers.items() if peer.disconnections],
     )
     yield counters(
         "etcd_network_peer_received_failures_total",
-        "Times that what it sent broke off, or could not be read.",
+        "Truncated or malformed transmissions from each peer.",
         [({"From": name}, peer.received_failures) for name, peer in peers.items() if peer.received_failures],
     )
     yield distributions(
         "etcd_network_peer_round_trip_time_seconds",
-        "The way there and back.",
+        "Round-trip time to each peer.",
         [({"To": name}, peer.round_trips, peer.round_trip_seconds) for name, peer in peers.items()],
     )
 
@@ -83,12 +82,14 @@ def _shipments(way: str, label: str, shipments: Mapping[int, SnapshotStats]) -> 
     found = [({label: f"{number:x}"}, one) for number, one in shipments.items()]
     running = [(labels, one.under_way) for labels, one in found]
     yield counters(
-        f"{prefix}_success", "Stores that arrived.", [(labels, one.succeeded) for labels, one in found]
+        f"{prefix}_success", "Snapshots transferred.", [(labels, one.succeeded) for labels, one in found]
     )
     yield counters(
-        f"{prefix}_failures", "Stores that did not.", [(labels, one.failed) for labels, one in found]
+        f"{prefix}_failures", "Failed snapshot transfers.", [(labels, one.failed) for labels, one in found]
     )
-    yield gauges(f"{prefix}_inflights_total", "Stores on their way.", running)
+    yield gauges(f"{prefix}_inflights_total", "Snapshot transfers in flight.", running)
     yield histograms(
-        f"{prefix}_total_duration_seconds", "Time they took.", [(labels, one.times) for labels, one in found]
+        f"{prefix}_total_duration_seconds",
+        "Snapshot transfer time.",
+        [(labels, one.times) for labels, one in found],
     )

@@ -1,4 +1,4 @@
-"""Metrics of the process that are not among those of Prometheus' own client."""
+"""Process metrics that prometheus_client does not provide."""
 
 from __future__ import annotations
 
@@ -15,25 +15,28 @@ _TRAFFIC = "/proc/self/net/netstat"
 
 
 def collect() -> Iterator[Metric]:
-    """Read the limits and the use of file descriptors."""
-    yield gauge("os_fd_limit", "Most file descriptors.", descriptors_max())
+    yield gauge("os_fd_limit", "Limit on open file descriptors.", descriptors_max())
     used = descriptors_used()
     if used is not None:
         yield gauge("os_fd_used", "File descriptors in use.", used)
     yield gauge(
-        "process_virtual_memory_max_bytes", "Most address space.", resource.getrlimit(resource.RLIMIT_AS)[0]
+        "process_virtual_memory_max_bytes", "Address space limit.", resource.getrlimit(resource.RLIMIT_AS)[0]
     )
     traffic = _traffic()
     if traffic is not None:
         received, sent = traffic
-        yield counter("process_network_receive_bytes_total", "Bytes that this machine received.", received)
-        yield counter("process_network_transmit_bytes_total", "Bytes that it sent.", sent)
+        yield counter(
+            "process_network_receive_bytes_total", "IP bytes received in this network namespace.", received
+        )
+        yield counter(
+            "process_network_transmit_bytes_total", "IP bytes sent in this network namespace.", sent
+        )
     version = f"none, Python {platform.python_version()}"
-    yield gauges("etcd_server_go_version", "What runs it.", [({"server_go_version": version}, 1)])
+    yield gauges("etcd_server_go_version", "Python version.", [({"server_go_version": version}, 1)])
 
 
 def _traffic() -> tuple[int, int] | None:
-    """What this network namespace received and sent over IP; ``None`` if the system does not say."""
+    """Return the IP bytes received and sent in this network namespace, or ``None`` if unavailable."""
     try:
         with open(_TRAFFIC, encoding="ascii") as file:
             rows = [line.split() for line in file if line.startswith("IpExt:")]

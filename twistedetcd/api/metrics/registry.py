@@ -1,4 +1,4 @@
-"""The registry of one member, and its page."""
+"""A member's Prometheus collector and registry."""
 
 from __future__ import annotations
 
@@ -17,14 +17,7 @@ CONTENT_TYPE = b"text/plain; version=0.0.4; charset=utf-8; escaping=underscores"
 
 
 class MemberCollector(Collector):
-    """
-    One member's state.
-
-    Args:
-        member: The member.
-        counters: The calls of its clients.
-        feature_gates: Those of its feature gates that are not at their default.
-    """
+    """Collects a member's metrics. ``feature_gates`` lists the non-default gate settings."""
 
     def __init__(
         self, member: EtcdServer, counters: CallCounters | None = None, feature_gates: Sequence[str] = ()
@@ -53,22 +46,14 @@ class MemberCollector(Collector):
         self._collected += 1
         yield counters(
             "promhttp_metric_handler_requests_total",
-            "How often this was asked for.",
+            "Scrapes of the metrics endpoint.",
             [({"code": "200"}, self._collected)],
         )
-        yield gauge("promhttp_metric_handler_requests_in_flight", "Who asks for this now.", 1)
+        yield gauge("promhttp_metric_handler_requests_in_flight", "Metrics scrapes in flight.", 1)
 
 
 class Metrics:
-    """
-    The registry of one member; other members in the process have their own.
-
-    Args:
-        member: As for `MemberCollector`.
-        counters: Likewise.
-        feature_gates: Likewise.
-        others: Collect what else is on the page.
-    """
+    """A per-member registry with a `MemberCollector`, the process metrics and ``others``."""
 
     def __init__(
         self,
@@ -84,5 +69,5 @@ class Metrics:
         ProcessCollector(registry=self._registry)
 
     def text(self) -> bytes:
-        """All of it, in Prometheus' text format."""
+        """Render all metrics in the Prometheus text format."""
         return page(self._registry)

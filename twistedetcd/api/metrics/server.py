@@ -1,4 +1,4 @@
-"""Metrics of raft, the log, leases and watches."""
+"""Metrics of Raft, requests, leases and watches."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ _OPERATIONS = {
     kinds.AUTHENTICATE: "Authenticate",
     **{kind: "".join(word.title() for word in kind.split("_")) for kind in FOR_ROOT},
 }
-"""What etcd calls the kinds of requests in its labels."""
+"""etcd's ``op`` label for each request kind."""
 
 
 def collect(member: EtcdServer, feature_gates: Sequence[str]) -> Iterator[Metric]:
-    """Read what a member knows of itself; ``feature_gates`` are those that are not at their default."""
+    """Yield the server metrics. ``feature_gates`` lists the non-default gate settings."""
     yield from _raft(member)
     yield from _requests(member)
     yield from _leases(member)
@@ -52,7 +52,7 @@ def collect(member: EtcdServer, feature_gates: Sequence[str]) -> Iterator[Metric
     changed = {gate.partition("=")[0]: gate.endswith("=true") for gate in feature_gates}
     yield gauges(
         "etcd_server_feature_enabled",
-        "Feature gates.",
+        "1 if the feature gate is enabled.",
         [
             ({"name": name, "stage": gate.stage}, changed.get(name, gate.is_open))
             for name, gate in FEATURE_GATES.items()
@@ -65,29 +65,29 @@ def _raft(member: EtcdServer) -> Iterator[Metric]:
     raft, leadership = node.raft.status(), node.leadership
     learners = raft.configuration.learners
     yield gauge("etcd_server_has_leader", "Whether a leader is known.", bool(raft.soft_state.lead))
-    yield gauge("etcd_server_is_leader", "Whether this member leads.", node.is_leader)
-    yield gauge("etcd_server_is_learner", "Whether it is a learner.", raft.id in learners)
-    yield counter("etcd_server_leader_changes_seen_total", "New leaders that it saw.", leadership.changes)
+    yield gauge("etcd_server_is_leader", "1 if this member is the leader.", node.is_leader)
+    yield gauge("etcd_server_is_learner", "1 if this member is a learner.", raft.id in learners)
+    yield counter("etcd_server_leader_changes_seen_total", "Leader changes observed.", leadership.changes)
     yield counter(
         "etcd_server_heartbeat_send_failures_total",
-        "Heartbeats that it sent too late as a leader.",
+        "Heartbeats that this member sent late as leader.",
         leadership.late_heartbeats,
     )
-    yield gauge("etcd_server_proposals_committed_total", "The last index committed.", raft.hard_state.commit)
-    yield gauge("etcd_server_proposals_applied_total", "The last index applied.", member.applied_index)
-    yield gauge("etcd_server_proposals_pending", "Requests on their way.", len(member.intake.proposals))
+    yield gauge("etcd_server_proposals_committed_total", "Raft commit index.", raft.hard_state.commit)
+    yield gauge("etcd_server_proposals_applied_total", "Last applied Raft index.", member.applied_index)
+    yield gauge("etcd_server_proposals_pending", "Proposals in flight.", len(member.intake.proposals))
     yield counter(
         "etcd_server_proposals_failed_total",
-        "Requests not carried out in time.",
+        "Proposals that timed out.",
         member.intake.proposals.failed,
     )
-    yield counter("etcd_server_read_indexes_failed_total", "Reads not confirmed in time.", node.reads.failed)
-    yield counter("etcd_server_slow_read_indexes_total", "Late confirmations.", node.reads.asked_again)
+    yield counter("etcd_server_read_indexes_failed_total", "ReadIndex timeouts.", node.reads.failed)
+    yield counter("etcd_server_slow_read_indexes_total", "ReadIndex retries.", node.reads.asked_again)
     membership = member.clustering.membership
-    yield counter("etcd_server_learner_promote_successes", "Learners made voters.", membership.promoted)
+    yield counter("etcd_server_learner_promote_successes", "Learners promoted.", membership.promoted)
     yield counters(
         "etcd_server_learner_promote_failures",
-        "Learners not made voters.",
+        "Failed learner promotions, by reason.",
         [({"Reason": reason}, count) for reason, count in membership.not_promoted.items()],
     )
 
@@ -96,7 +96,7 @@ def _requests(member: EtcdServer) -> Iterator[Metric]:
     times = member.apply_loop.times
     yield histograms(
         "etcd_server_apply_duration_seconds",
-        "Time to carry out a committed request; those of a turn share theirs.",
+        "Time to apply a committed request, averaged per batch.",
         [
             ({"version": "v3", "op": _OPERATIONS.get(kind, kind), "success": str(succeeded).lower()}, taken)
             for (kind, succeeded), taken in sorted(times.of.items())
@@ -105,7 +105,7 @@ def _requests(member: EtcdServer) -> Iterator[Metric]:
     yield counter("etcd_server_slow_apply_total", "Requests that took longer than 100 ms.", times.slow)
     yield histograms(
         "etcd_server_range_duration_seconds",
-        "Time to carry out a linearizable read; those of a turn share theirs.",
+        "Time to execute a linearizable read, averaged per batch.",
         [({"success": "true"}, member.node.reads.times)],
     )
 
@@ -116,28 +116,28 @@ def _leases(member: EtcdServer) -> Iterator[Metric]:
     yield counter("etcd_debugging_lease_granted_total", "Leases granted.", granted)
     yield counter("etcd_debugging_lease_revoked_total", "Leases revoked.", revoked)
     yield counter(
-        "etcd_debugging_server_lease_expired_total", "Leases that this leader ended.", member.leases.expired
+        "etcd_debugging_server_lease_expired_total", "Leases expired while leader.", member.leases.expired
     )
     if ILeaseObservatory.providedBy(lessor):
-        yield counter("etcd_debugging_lease_renewed_total", "Renewals by this leader.", lessor.renewed)
+        yield counter("etcd_debugging_lease_renewed_total", "Lease renewals as leader.", lessor.renewed)
         yield histogram("etcd_debugging_lease_ttl_total", "TTLs of granted leases.", lessor.ttls)
 
 
 def _watches(member: EtcdServer) -> Iterator[Metric]:
     watches = member.watches
     streams = member.streams.count(STREAMS)
-    yield gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", streams)
-    yield gauge("etcd_debugging_mvcc_watcher_total", "Watches.", watches.count)
+    yield gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", streams)
+    yield gauge("etcd_debugging_mvcc_watcher_total", "Active watches.", watches.count)
     yield gauge("etcd_debugging_mvcc_slow_watcher_total", "Watches that lag behind.", watches.lagging)
-    yield counter("etcd_debugging_mvcc_events_total", "Events told, to each watch.", watches.delivered)
+    yield counter("etcd_debugging_mvcc_events_total", "Events delivered to watches.", watches.delivered)
     waiting = watches.waiting
-    yield gauge("etcd_debugging_mvcc_pending_events_total", "Changes still to be told.", waiting)
+    yield gauge("etcd_debugging_mvcc_pending_events_total", "Watch events awaiting delivery.", waiting)
 
 
 def _versions(member: EtcdServer) -> Iterator[Metric]:
     server_id = f"{member.identity.id:x}"
     yield gauges("etcd_server_id", "The ID of this member.", [({"server_id": server_id}, 1)])
-    yield gauges("etcd_server_version", "What it runs.", [({"server_version": ETCD_VERSION}, 1)])
+    yield gauges("etcd_server_version", "etcd version implemented.", [({"server_version": ETCD_VERSION}, 1)])
     if member.cluster.version:
         version = ".".join(member.cluster.version.split(".")[:2])
-        yield gauges("etcd_cluster_version", "What all members can do.", [({"cluster_version": version}, 1)])
+        yield gauges("etcd_cluster_version", "Agreed cluster version.", [({"cluster_version": version}, 1)])

@@ -1,8 +1,4 @@
-"""
-One gRPC call: what was asked for, and the ways to answer.
-
-The handler of a call answers through its `Call`, when it likes; once the call is over, that does nothing.
-"""
+"""A gRPC call and its request. Handlers may respond at any time; late responses are ignored."""
 
 from __future__ import annotations
 
@@ -20,7 +16,7 @@ if TYPE_CHECKING:
     from twistedetcd.protocols.grpc.server import Connection
 
 SENT_MESSAGE_BYTES_MAX = 2**31 - 1  # grpc-go's and etcd's limit for responses
-SMALL_MESSAGE_BYTES = 2048  # responses below are sent whatever else waits
+SMALL_MESSAGE_BYTES = 2048  # smaller responses bypass backpressure
 UNREAD = "grpc: too many bytes of responses unread on this connection"
 ACCEPTED_ENCODINGS: Header = (b"grpc-accept-encoding", b"gzip")
 
@@ -40,21 +36,21 @@ class Receiver(Protocol):
     """The application's end of a streaming call."""
 
     def message_received(self, message: bytes) -> None:
-        """The client sent a message."""
+        """Handle a request message."""
 
     def half_closed(self) -> None:
-        """The client will send no more."""
+        """Handle the end of the client's request stream."""
 
     def cancelled(self) -> None:
-        """The call ended without the application: reset, deadline, malformed, or connection lost."""
+        """Handle a stream reset, expired deadline, malformed request or lost connection."""
 
     def writable(self) -> None:
-        """What was queued for the client has gone out."""
+        """Resume sending: the send queue has drained."""
 
 
 class Method(NamedTuple):
     """
-    How one path is served.  Exactly one of the two is given.
+    The handler of a gRPC method. Set exactly one attribute.
 
     Attributes:
         unary: Called with the call and the one request message.
@@ -66,7 +62,7 @@ class Method(NamedTuple):
 
 
 class Refusal(NamedTuple):
-    """Why a request cannot be served."""
+    """The status with which a request is rejected."""
 
     code: Code
     message: str
@@ -74,14 +70,14 @@ class Refusal(NamedTuple):
 
 
 class Request(NamedTuple):
-    """What a header list asks for; shared by all calls with the same one."""
+    """Parsed request headers, shared by all calls with the same header list."""
 
     unary: Callable[[Call, bytes], None] | None
     stream: Callable[[Call], Receiver] | None
     encoding: bytes
     headers: tuple[Header, ...]  # without grpc-timeout
     refusal: Refusal | None
-    terms: Any = None  # what the application made of the metadata
+    terms: Any = None  # metadata as parsed by the application
     calls: Calls = UNCOUNTED
 
     def metadata(self, name: bytes) -> bytes | None:
@@ -112,15 +108,15 @@ class Call(Stream):
     on_cancelled: Callable[[], None] | None = None
     again: Callable[[], None] | None = None
     """
-    Carries out the call once more.  Handlers of reads set it: then a large answer that finds no room is
-    thrown away, and made anew when the client has read those before it.
+    Executes the call again. If a read handler sets it, a large response that exceeds the connection's buffer
+    limit is discarded, and recomputed once the client has caught up.
     """
     _compressing = False
     _metadata: tuple[Header, ...] = ()
-    _unconfirmed: int | None = None  # while paused: request bytes that the client does not know to be taken
+    _unconfirmed: int | None = None  # request bytes withheld from flow control while paused
 
     def reply(self, message: bytes) -> None:
-        """Answer a unary call.  Ignored when the call is over: the client has gone."""
+        """Send a unary response. Ignored if the call has ended."""
         if self.done:
             return
         connection = self.connection
@@ -143,7 +139,7 @@ class Call(Stream):
         connection.http2.respond(self, _OK, prefix, message)
 
     def reply_in_parts(self, parts: Sequence[bytes]) -> None:
-        """As `reply`, with a large message in pieces: none is copied before the client may have it."""
+        """Send a large unary response in chunks, without copying them before flow control allows."""
         length = sum(map(len, parts))
         if self.done:
             return
@@ -157,7 +153,7 @@ class Call(Stream):
             self.connection.http2.respond_in_parts(self, _OK, prefix, *parts)
 
     def _stays(self, length: int) -> bool:
-        """Whether a large answer is not sent now: then the call has failed, or is carried out again later."""
+        """Fail or postpone the call if a large response cannot be sent now; return true if so."""
         problem = None
         if self.again is None or length > SENT_MESSAGE_BYTES_MAX:
             problem = self._unfit(length)
@@ -172,20 +168,20 @@ class Call(Stream):
         return problem is not None
 
     def _unfit(self, length: int) -> str | None:
-        """Why a large answer may not be sent: its own size, or what the client left unread."""
+        """Return an error message if the response is too large or the connection is overloaded."""
         if length > SENT_MESSAGE_BYTES_MAX:
             return f"grpc: trying to send message larger than max ({length} vs. {SENT_MESSAGE_BYTES_MAX})"
         return UNREAD if self.connection.overloaded() else None
 
     def set_metadata(self, metadata: Iterable[Header]) -> None:
         """
-        Give the response headers of the application's own, before its first message.
+        Set custom response headers. Call this before sending the first message.
 
         Args:
             metadata: Names in lower case; a value whose name ends with ``-bin`` may be any bytes.
 
         Raises:
-            ValueError: A name or value that gRPC does not allow, or too many of them, or too late.
+            ValueError: The metadata is invalid or too large, or the response has started.
         """
         if self.started:
             raise ValueError("the response has begun")
@@ -203,7 +199,7 @@ class Call(Stream):
         Send one message of a response stream.
 
         Returns:
-            Bytes that wait for the client to open its window; `Receiver.writable` tells when they went.
+            The bytes queued by flow control. `Receiver.writable` is called when they have been sent.
         """
         if self.done:
             return 0
@@ -219,7 +215,7 @@ class Call(Stream):
         return self.send_prefixed(flag + len(message).to_bytes(4, "big") + message)
 
     def send_prefixed(self, messages: bytes, count: int = 1) -> int:
-        """As `send`, for ``count`` messages, each with its `message_prefix`; they go as they are."""
+        """Like `send`, for ``count`` messages that already have their `message_prefix`."""
         if self.done:
             return 0
         self.request.calls.sent += count
@@ -259,7 +255,7 @@ class Call(Stream):
             self._end([*status, *checked_metadata(trailers)], http_status)
 
     def refuse(self, refusal: Refusal) -> None:
-        """Answer a request that cannot be served."""
+        """Fail the call because of its request headers."""
         if refusal.code is Code.UNIMPLEMENTED and self.request.encoding not in (b"identity", GZIP):
             self._metadata = (ACCEPTED_ENCODINGS,)
         self.fail(*refusal)
@@ -276,26 +272,26 @@ class Call(Stream):
         self.connection.forget(self)
 
     def pause(self) -> None:
-        """Let the client send only what its window still allows; what arrives is handed on all the same."""
+        """Stop replenishing the flow-control window. Data that still arrives is delivered."""
         if self._unconfirmed is None:
             self._unconfirmed = 0
 
     def resume(self) -> None:
-        """End `pause`."""
+        """Replenish the flow-control window after `pause`."""
         length, self._unconfirmed = self._unconfirmed, None
         if length and not self.done:
             self.connection.http2.consumed(self, length)
             self.connection.touch()
 
     def taken(self, length: int) -> None:
-        """Note that ``length`` bytes of the request were handed on."""
+        """Credit consumed request bytes to the flow-control window, deferring this while paused."""
         if self._unconfirmed is None:
             self.connection.http2.consumed(self, length)
         else:
             self._unconfirmed += length
 
     def cancel(self) -> None:
-        """End the call without an answer, and tell the application, once."""
+        """End the call without a response and notify the handler once."""
         if not self.done:
             self.done = True
             self.request.calls.refused[Code.CANCELLED] += 1
@@ -304,13 +300,13 @@ class Call(Stream):
             self._tell_cancelled()
 
     def break_off(self, code: Code, message: str) -> None:
-        """End the call with a status that the application did not choose, and tell both sides."""
+        """Fail the call and notify its handler of the cancellation."""
         if not self.done:
             self.fail(code, message)
             self._tell_cancelled()
 
     def reject(self, code: Code, message: str) -> None:
-        """`break_off` for what is wrong with a request message."""
+        """Abort the call because a request message is unacceptable."""
         self.rejected = True
         self.break_off(code, message)
 

@@ -1,4 +1,4 @@
-"""Compressed messages, packed and unpacked, both up to a limit."""
+"""Gzip compression and decompression of messages, with size limits."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ import zlib
 from twistedetcd.errors import Code
 
 GZIP = b"gzip"
-COMPRESSED_BYTES_MAX = 256 * 1024  # larger answers go out as they are: a few milliseconds of one turn
-COMPRESSED_BYTES_MIN = 256  # smaller ones do not get smaller
+COMPRESSED_BYTES_MAX = 256 * 1024  # bounds compression time to a few milliseconds
+COMPRESSED_BYTES_MIN = 256  # smaller messages do not shrink
 _LEVEL = 1
 _WBITS = 31  # gzip's header and trailer
 
 
 class MessageError(Exception):
-    """A message cannot be unpacked; `code` is the status that its call ends with, the text its message."""
+    """Decompression failed. `code` and the exception text become the call's status."""
 
     def __init__(self, code: Code, text: str) -> None:
         super().__init__(text)
@@ -22,7 +22,7 @@ class MessageError(Exception):
 
 
 def gzip_if_smaller(message: bytes) -> bytes | None:
-    """The message packed, unless that is not worth it."""
+    """Return the gzipped message, or ``None`` if compression is not worthwhile."""
     if not COMPRESSED_BYTES_MIN <= len(message) <= COMPRESSED_BYTES_MAX:
         return None
     packed = zlib.compress(message, _LEVEL, wbits=_WBITS)
@@ -31,10 +31,10 @@ def gzip_if_smaller(message: bytes) -> bytes | None:
 
 def gunzip(message: bytes, bytes_max: int) -> bytes:
     """
-    Unpack at most one byte more than is allowed, whatever the client promised.
+    Decompress a message, producing at most ``bytes_max + 1`` bytes.
 
     Raises:
-        MessageError: It is no gzip, not all of it, followed by something, or too large.
+        MessageError: The data is invalid, truncated, too large or has trailing bytes.
     """
     unzip = zlib.decompressobj(wbits=_WBITS)
     try:

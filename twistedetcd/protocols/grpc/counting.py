@@ -1,8 +1,7 @@
 """
-Counts gRPC calls, for metrics.
+gRPC call counters for metrics.
 
-A call that goes well costs one addition.  A unary one has one message each way, and those that ended with OK
-are what is left of all that began without the others and without those in progress.
+A successful unary call costs one increment: OK calls are derived as started minus failed minus in flight.
 """
 
 from __future__ import annotations
@@ -17,19 +16,11 @@ if TYPE_CHECKING:
     from twistedetcd.protocols.grpc.calls import Call, Request
 
 LABELS_MAX = 1000
-"""How many labels there may be, since clients have a say in them; calls with further ones are not counted."""
+"""Limit on label cardinality, which clients influence. Calls with further labels are not counted."""
 
 
 class Calls:
-    """
-    The calls with one label.
-
-    Attributes:
-        started: How many began.
-        received: How many messages streams brought.
-        sent: How many messages were sent on streams.
-        refused: How many ended with another status than OK, by that.
-    """
+    """Counters for one label: calls started, stream messages received and sent, and failures by code."""
 
     __slots__ = ("received", "refused", "sent", "started")
 
@@ -39,7 +30,7 @@ class Calls:
 
 
 class Totals(NamedTuple):
-    """What became of the calls with one label."""
+    """Call and message totals for one label."""
 
     started: int
     received: int
@@ -47,7 +38,7 @@ class Totals(NamedTuple):
     sent: int
     """Messages to clients."""
     handled: dict[Code, int]
-    """How many have ended with each status."""
+    """Completed calls by status code."""
 
 
 UNCOUNTED = Calls()
@@ -56,15 +47,15 @@ UNCOUNTED = Calls()
 
 class CallCounters:
     """
-    The calls at all ports of a server.
+    Call counters shared by all ports of a server.
 
     Args:
         label: Returns the label that a request is counted under, or ``None`` if it is not to be counted.
             Called once for each distinct header list of a connection.
 
     Attributes:
-        received_bytes: What clients sent, framing included.
-        sent_bytes: What was sent to them.
+        received_bytes: Bytes from clients, including framing.
+        sent_bytes: Bytes to clients.
         in_progress: Functions that return the calls in progress, one of each port.
     """
 
@@ -82,7 +73,7 @@ class CallCounters:
         return self._calls.setdefault(label, Calls())
 
     def totals(self) -> dict[Hashable, Totals]:
-        """Return what has become of all calls so far, by label."""
+        """Return the current totals by label."""
         running = Counter(
             id(call.request.calls) for port in self.in_progress for call in port() if not call.done
         )

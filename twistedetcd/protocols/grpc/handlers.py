@@ -1,8 +1,7 @@
 """
-Makes gRPC methods of functions and async generators that take and return messages.
+Convenience adapters that build gRPC methods from functions and async generators.
 
-`unary` and `streaming` are for convenience; etcd's own methods, which cannot afford a Deferred a call, are
-plain `Method`\\ s.
+The etcd services use `Method` directly, to avoid a Deferred per call.
 """
 
 from __future__ import annotations
@@ -19,8 +18,8 @@ from twisted.python.failure import Failure
 from twistedetcd.protocols.grpc.server import Call, Code, Method
 from twistedetcd.protocols.http2.hpack import Header
 
-REQUESTS_QUEUED_MAX = 16  # messages that a handler has not taken; then the client's window is left to close
-ANSWER_BYTES_QUEUED_MAX = 65536  # a handler waits while more than this waits for the client
+REQUESTS_QUEUED_MAX = 16  # unconsumed requests at which the client is paused
+ANSWER_BYTES_QUEUED_MAX = 65536  # unsent bytes above which the handler is paused
 
 Parse = Callable[[bytes], Any]
 Serialize = Callable[[Any], bytes]
@@ -28,14 +27,7 @@ _log = Logger()
 
 
 class StatusError(Exception):
-    """
-    What a handler raises to end its call with a status of its choice.
-
-    Args:
-        code: The status.
-        message: Told to the client.
-        trailers: Metadata that goes with it.
-    """
+    """Raised by a handler to end its call with the given status code, message and trailing metadata."""
 
     def __init__(self, code: Code, message: str, trailers: Iterable[Header] = ()) -> None:
         super().__init__(message)
@@ -43,20 +35,19 @@ class StatusError(Exception):
 
 
 def serialized(message: Any) -> bytes:
-    """A protobuf message as bytes."""
     encoded: bytes = message.SerializeToString()
     return encoded
 
 
 def unary(parse: Parse, handle: Callable[[Any, Call], Any], serialize: Serialize = serialized) -> Method:
     """
-    A method with one request and one answer.
+    Build a unary method.
 
     Args:
-        parse: A request from its bytes, such as ``HelloRequest.FromString``.
-        handle: Takes the request and the `Call`; returns the answer, a Deferred or a coroutine of it.  It is
-            cancelled when the client gives up or its deadline passes.
-        serialize: Bytes from an answer.
+        parse: Decodes a request, for example ``HelloRequest.FromString``.
+        handle: Takes the request and the `Call`; returns the response, a Deferred or a coroutine. It is
+            cancelled if the client cancels or the deadline expires.
+        serialize: Encodes a response.
     """
 
     def begin(call: Call, raw: bytes) -> None:
@@ -79,13 +70,12 @@ def streaming(
     serialize: Serialize = serialized,
 ) -> Method:
     """
-    A method with any number of requests, of answers, or of both.
+    Build a client-streaming, server-streaming or bidirectional method.
 
     Args:
-        parse: As for `unary`.
-        handle: Takes an iterator over the requests, and the `Call`; yields the answers.  It is not resumed
-            while the client does not read, and the client cannot send much more than it takes.
-        serialize: As for `unary`.
+        parse: Decodes a request.
+        handle: Takes a request iterator and the `Call`; yields responses. Backpressure applies both ways.
+        serialize: Encodes a response.
     """
     return Method(stream=lambda call: _Conversation(call, parse, handle, serialize))
 
@@ -162,7 +152,7 @@ def _end(failure: Failure, call: Call) -> None:
     if isinstance(error, StatusError):
         call.fail(error.code, error.message, trailers=error.trailers)
     elif call.done and failure.check(CancelledError):
-        pass  # the client has gone, and the handler stopped, as it was told to
+        pass  # expected: the call was cancelled
     else:
         _log.failure("A call's handler failed", failure)
         call.fail(Code.UNKNOWN, "internal error")

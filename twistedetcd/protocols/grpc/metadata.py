@@ -1,4 +1,4 @@
-"""How gRPC writes its own headers (PROTOCOL-HTTP2.md), with grpc-go's words for what is malformed."""
+"""gRPC header encoding (PROTOCOL-HTTP2.md), with grpc-go's error messages."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from twistedetcd.protocols.http2.hpack import Header
 
 METADATA_BYTES_MAX = 8192  # of one header block, which must fit one frame
-STATUS_TEXT_BYTES_MAX = 4096  # encoded it must fit one frame, whatever a client made us quote
+STATUS_TEXT_BYTES_MAX = 4096  # must fit one frame when encoded, even if it quotes client input
 _BINARY = b"-bin"
 _NAME = re.compile(rb"[0-9a-z_.-]+")
 _VALUE = re.compile(rb"[ -~]*")
@@ -20,10 +20,10 @@ _TIMEOUT_UNITS = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b
 
 
 def percent_encoded(message: str) -> bytes:
-    """A status message for the wire: printable ASCII but ``%`` as it is, the rest as %XX; cut if long."""
+    """Percent-encode a status message, truncating a long one."""
     try:
         raw = message.encode("utf-8", "surrogateescape")
-    except UnicodeEncodeError:  # half a character, which no byte stands for
+    except UnicodeEncodeError:  # an unpaired surrogate
         raw = message.encode("utf-8", "replace")
     if len(raw) > STATUS_TEXT_BYTES_MAX:
         raw = raw[:STATUS_TEXT_BYTES_MAX].decode("utf-8", "ignore").encode()
@@ -46,7 +46,7 @@ def is_grpc(content_type: bytes) -> bool:
 
 
 def timeout_seconds(value: bytes) -> tuple[float, str | None]:
-    """Return the seconds, and a complaint if the value is malformed."""
+    """Parse ``grpc-timeout``; return the seconds and, if it is malformed, an error message."""
     digits = value[:-1]
     unit = _TIMEOUT_UNITS.get(value[-1:])
     if unit is not None and digits.isdigit() and len(digits) <= _TIMEOUT_DIGITS_MAX:
@@ -63,7 +63,7 @@ def timeout_seconds(value: bytes) -> tuple[float, str | None]:
 
 
 def binary_values(coded: bytes) -> list[bytes] | None:
-    """The values in one ``-bin`` header, base64 joined by commas; ``None`` if they are not that."""
+    """Decode the comma-separated base64 values of a ``-bin`` header; return ``None`` if invalid."""
     try:
         return [b64decode(value + b"=" * (-len(value) % 4), validate=True) for value in coded.split(b",")]
     except binascii.Error:
@@ -71,7 +71,7 @@ def binary_values(coded: bytes) -> list[bytes] | None:
 
 
 def binary_problem(headers: list[Header]) -> str | None:
-    """What is wrong with the first ``-bin`` header that is not base64, or ``None``."""
+    """Return an error message for the first invalid ``-bin`` header, or ``None``."""
     for name, value in headers:
         if name.endswith(_BINARY) and binary_values(value) is None:
             return f'malformed binary metadata "{text(value)}" in header "{text(name)}": illegal base64 data'
@@ -80,7 +80,7 @@ def binary_problem(headers: list[Header]) -> str | None:
 
 def checked_metadata(metadata: Iterable[Header]) -> tuple[Header, ...]:
     """
-    An application's metadata as it goes on the wire.
+    Validate application metadata and encode it as headers.
 
     Raises:
         ValueError: A name or value that gRPC does not allow, or too much of it.

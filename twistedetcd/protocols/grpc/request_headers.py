@@ -1,5 +1,5 @@
 """
-What a gRPC request's header list asks for, and why it may be refused.
+Parsing and validation of gRPC request headers.
 
 The order of the checks, the codes, the HTTP statuses and the texts are grpc-go's, since that is what etcd's
 clients were written against.
@@ -33,7 +33,7 @@ def interpret_timeout(value: bytes) -> float | Refusal:
 
 
 def refusal_of(request: Request, varied: float | Refusal | None) -> Refusal | None:
-    """Why a request with this timeout cannot be served; that it is no gRPC at all comes first."""
+    """Return the reason to reject a request, if any. A bad content type precedes a bad timeout."""
     if isinstance(varied, Refusal) and (
         request.refusal is None or request.refusal.http_status != _UNSUPPORTED_MEDIA_TYPE
     ):
@@ -42,14 +42,7 @@ def refusal_of(request: Request, varied: float | Refusal | None) -> Refusal | No
 
 
 class Interpreter:
-    """
-    Makes requests of header lists.
-
-    Args:
-        methods: The methods that are served, by path.
-        terms: Converts a request's metadata for the handlers, as ``request.terms``.
-        counters: Counts the calls.
-    """
+    """Parses header lists into requests. ``terms`` converts their metadata into ``request.terms``."""
 
     def __init__(
         self,
@@ -110,7 +103,7 @@ class Interpreter:
 
 
 def _hosts_problem(headers: list[Header]) -> str | None:
-    """More than one host cannot be served (gRPC's document A41)."""
+    """Return an error message if there are several ``host`` headers (gRFC A41)."""
     hosts = [value for name, value in headers if name == b"host"]
     if len(hosts) < 2:
         return None

@@ -1,9 +1,7 @@
 """
-gRPC's rules over HTTP/2 as a state machine: bytes in, calls of handlers out.
+The gRPC server state machine: consumes HTTP/2 bytes and calls handlers, without I/O.
 
-A unary call is a handler's ``(call, message)``; a streaming one is a `Receiver` that the handler makes.
-The handler answers when it likes, through the `Call`.  Facts: grpc's PROTOCOL-HTTP2.md; where that is silent,
-grpc-go's texts and codes, since that is what etcd's clients were written against.
+It follows PROTOCOL-HTTP2.md and otherwise grpc-go, whose messages and codes etcd's clients expect.
 """
 
 from __future__ import annotations
@@ -42,7 +40,7 @@ __all__ = [
 ]
 
 MESSAGE_BYTES_MAX = 4 * 1024 * 1024
-POSTPONED_MAX = 1000  # reads of one connection that wait for their client to read
+POSTPONED_MAX = 1000  # reads postponed by backpressure, per connection
 PARTIAL_BYTES_MAX = 48 * 1024 * 1024  # bodies not complete yet, over all calls of a connection
 
 _OPENED, _WHOLE, _DATA, _ENDED, _RESET, _WRITABLE, _ = EventKind
@@ -54,12 +52,12 @@ class Connection:
 
     Args:
         methods: The methods that are served, by path.
-        wake: Called when the first output since `taken` is there.
+        wake: Called when output first becomes available after `taken`.
         message_bytes_max: Largest request message, before and after decompression.
         max_concurrent_streams: As for `ServerConnection`.
         terms: Converts a request's metadata for the handlers, as ``request.terms``.
         failed: Called in the ``except`` clause when the handler of a unary call raised; the call fails with
-            INTERNAL.  Without it, what was raised leaves `receive`.
+            INTERNAL.  If omitted, the exception propagates from `receive`.
         pings: As for `ServerConnection`.
         counters: Counts the calls.
     """
@@ -76,9 +74,9 @@ class Connection:
         counters: CallCounters | None = None,
     ) -> None:
         self.common_name: str | None = None
-        """That of the certificate that the client has shown; ``None`` if it has shown none."""
+        """The common name of the client certificate, if one was presented."""
         self.peer: Any = None
-        """Where the client is: an ``IAddress``."""
+        """The client's ``IAddress``."""
         interpreter = Interpreter(methods, terms, counters)
         self._failed = failed
         self.wake = wake
@@ -90,40 +88,40 @@ class Connection:
         self.streaming = 0
         """Streaming calls in progress; they end when the client likes, so they do not count as load."""
         self.in_progress = 0
-        """Unary calls that the application was given and has not answered."""
+        """The number of unary calls that await a handler's response."""
         self.held_bytes = 0  # output that was `taken`, but not by the transport; the owner counts it
         self.unread_bytes_max = WAITING_BYTES_MAX  # above it calls fail
         self._overloaded = False  # as of the last large response
         self.postponed: dict[Call, None] = {}
-        """Reads that are carried out again once the client has read the answers before theirs, in order."""
-        self._resumed: Call | None = None  # the last of them for which that was so
+        """Reads to execute again, in order, once the client has consumed earlier responses."""
+        self._resumed: Call | None = None  # the most recently resumed read
         self._deadlines = False
-        self.deadline = inf  # the first of all calls', as of the last `expire`
+        self.deadline = inf  # the earliest call deadline at the last `expire`
         self._partial_bytes = 0
 
     def unread_bytes(self) -> int:
-        """Bytes of responses that wait: for the client, the transport, or to be `taken`."""
+        """Return the response bytes buffered by flow control, the output queue and the owner."""
         return self.http2.waiting_bytes + self.http2.out_bytes + self.held_bytes
 
     def overloaded(self) -> bool:
-        """Whether more bytes of responses wait than `unread_bytes_max`, beside those that are paced."""
+        """Return whether the buffered responses, excluding paced ones, exceed `unread_bytes_max`."""
         self._overloaded = self.unread_bytes() - self.http2.paced_bytes > self.unread_bytes_max
         return self._overloaded
 
     def has_room(self, call: Call) -> bool:
-        """Whether the large answer of a read may be sent; those that were postponed come first."""
+        """Return whether a large read response may be sent now. Postponed reads have priority."""
         return call is self._resumed or (not self.postponed and self.unread_bytes() <= self.unread_bytes_max)
 
     def postpone(self, call: Call) -> bool:
-        """Have `resume` carry out a read again; false if too many wait for that."""
+        """Queue a read for `resume`; return false if the queue is full."""
         if len(self.postponed) >= POSTPONED_MAX:
             return False
         self.postponed[call] = None
-        self.in_progress -= 1  # many of them must not keep the client's windows from being read
+        self.in_progress -= 1  # postponed calls must not stop WINDOW_UPDATE frames from being read
         return True
 
     def resume(self) -> None:
-        """Carry out again the read that was postponed first, if there is room, and one after the other."""
+        """Execute the oldest postponed read, if buffer space is free and the previous one has finished."""
         is_free = self._resumed is None or self._resumed.done
         if self.postponed and is_free and self.unread_bytes() <= self.unread_bytes_max:
             self._resumed = call = next(iter(self.postponed))
@@ -142,7 +140,7 @@ class Connection:
             self.wake()
 
     def taken(self) -> list[bytes | memoryview]:
-        """Hand over the output; the connection is quiet until there is more."""
+        """Return and clear the pending output."""
         out = self.http2.out
         self.http2.out = []
         self.has_output = False
@@ -151,14 +149,9 @@ class Connection:
 
     def receive(self, data: bytes, now: float) -> int:
         """
-        Take in the next bytes.
+        Process received bytes and return the number of unary calls dispatched.
 
-        Args:
-            data: What arrived, cut anywhere.
-            now: Seconds on the clock that `expire` will be told.
-
-        Returns:
-            How many unary calls were handed to their handlers.
+        ``now`` is in seconds, on the same clock as for `expire`.
         """
         served = 0
         limit = self._message_bytes_max
@@ -206,11 +199,11 @@ class Connection:
         return served
 
     def hold(self) -> None:
-        """Have `Call.send` keep what it is given, as the transport does not take output."""
+        """Buffer `Call.send` output while the transport is paused."""
         self.http2.hold()
 
     def release(self) -> None:
-        """Go on with what waits, as the transport takes output again."""
+        """Flush buffered output after the transport resumes."""
         for _, call, _ in self.http2.release():
             self._writable(call)
         if self.http2.out:
@@ -218,12 +211,9 @@ class Connection:
 
     def expire(self, now: float, reading: bool = True) -> None:
         """
-        End what took too long: calls whose deadline has passed (the client gave up on them at the same time),
-        and the connection, if its client does not come to the end of a frame.
+        Fail calls past their deadline, and close the connection if the client stalls within a frame.
 
-        Args:
-            now: Seconds.
-            reading: Whether the client is being read.
+        ``reading`` says whether the transport is currently being read.
         """
         for kind, call, _ in self.http2.expire(now, reading):
             if kind == _RESET:
@@ -240,7 +230,7 @@ class Connection:
 
     @property
     def busy(self) -> bool:
-        """Whether something waits for the client, or for us: then `expire` is to be called often."""
+        """Whether input or output is pending, in which case `expire` must be called frequently."""
         return bool(self.has_output or self.http2.unfinished or self.postponed or self.unread_bytes() > 0)
 
     def lost(self) -> None:
@@ -248,7 +238,7 @@ class Connection:
         Cancel all calls, as the transport is gone.
 
         Raises:
-            Exception: The first that a call raised on being told; all the others were told too.
+            Exception: The first error from a cancellation callback, after all calls are cancelled.
         """
         calls = list(self.http2.streams.values())
         self.http2.streams.clear()
@@ -262,7 +252,7 @@ class Connection:
             raise problem
 
     def forget(self, call: Call) -> None:
-        """Let go of what a call that ended kept."""
+        """Release a finished call's buffer and update the call counts."""
         if call.partial is not None:
             self._partial_bytes -= len(call.partial)
             call.partial = None
@@ -284,7 +274,7 @@ class Connection:
         self.touch()
 
     def finish_draining(self) -> None:
-        """Take no more calls, whether the client knows it or not."""
+        """Stop accepting calls without waiting for the client's acknowledgement."""
         self.http2.finish_draining()
         self.touch()
 
@@ -306,7 +296,7 @@ class Connection:
             call.receiver.writable()
 
     def _data(self, call: Call, data: bytes) -> None:
-        """Collect a body; hand on the messages that are complete."""
+        """Buffer request data and deliver complete messages."""
         if call.done:
             return
         if (
@@ -315,7 +305,7 @@ class Connection:
             and data[:1] == b"\0"
             and int.from_bytes(data[1:5], "big") == len(data) - 5 <= self._message_bytes_max
         ):
-            # Most messages of a stream that lasts come in a frame of their own.
+            # Fast path: the frame holds exactly one message.
             call.request.calls.received += 1
             call.receiver.message_received(data[5:])
             call.taken(len(data))
@@ -335,7 +325,7 @@ class Connection:
         call.taken(len(data))
 
     def _ended(self, call: Call) -> int:
-        """Handle the end of a request; return 1 if a unary call was handed on."""
+        """Handle the end of a request; return 1 if a unary call was dispatched."""
         if call.done:
             return 0
         if call.receiver is not None:
@@ -371,7 +361,7 @@ class Connection:
         call.break_off(Code.INTERNAL, "internal error")
 
     def _next_message(self, call: Call) -> bytes | None:
-        """Cut the next whole message off the call's body; fails the call if it breaks a rule."""
+        """Pop the next complete request message, if any; fail the call if it is invalid."""
         partial = call.partial
         if partial is None or len(partial) < 5:
             return None

@@ -1,9 +1,8 @@
 """
-Serves the requests of HTTP/2 that are no gRPC, by what serves HTTP/1.1.
+Serves non-gRPC HTTP/2 requests through the HTTP/1.1 server.
 
-Each gets a protocol of its own, told of it as if it had come alone by a connection of HTTP/1.0, which ends
-with the answer. So the resources are the same, and so are the limits on bodies and time; and bodies stream,
-either way.
+Each stream is presented to a new protocol as a single-request HTTP/1.0 connection, so the same resources,
+size limits and timeouts apply. Bodies stream in both directions.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ _OF_ONE_CONNECTION = {b"connection", b"keep-alive", b"proxy-connection", b"trans
 
 class Connection(server.Connection):
     """
-    One client's connection, for gRPC and for whatever else.
+    An HTTP/2 connection that serves both gRPC and plain HTTP requests.
 
     Attributes:
         exchange: Serves a request that is no gRPC; without it such requests are refused.
@@ -54,7 +53,7 @@ class Connection(server.Connection):
             call.done = True
             self.http2.reset(call, ErrorCode.ENHANCE_YOUR_CALM)
         else:
-            call.deadline = None  # that of gRPC
+            call.deadline = None  # grpc-timeout does not apply
             call.receiver = exchange = self.exchange(call)
             self.streaming += 1
             exchange.begin()
@@ -70,13 +69,9 @@ class Connection(server.Connection):
 @implementer(ITransport, IConsumer, IPushProducer)
 class Exchange:
     """
-    One request and its answer: the `Receiver` of its stream, and the transport of the protocol that answers.
+    Bridges an HTTP/2 stream to an HTTP/1.1 protocol, as the stream's `Receiver` and the protocol's transport.
 
-    Args:
-        call: The stream.
-        http: Builds protocols of HTTP/1.1.
-        transport: That of the connection.
-        clock: Tells the protocol later that its connection is over, as a reactor does.
+    Like a reactor, it reports a local close asynchronously, through ``clock``.
     """
 
     def __init__(
@@ -92,12 +87,12 @@ class Exchange:
         self._chunked = False
         self._body_begun = False
         self._reserved_bytes = 0
-        self._head: bytes | None = b""  # what came of the answer's; `None` when all of it did
+        self._head: bytes | None = b""  # partial response headers; `None` once sent
 
-    # What the client sends.
+    # Receiver methods.
 
     def begin(self) -> None:
-        """Hand on the head of the request."""
+        """Build the HTTP protocol and pass it the request headers."""
         self._protocol = self._http.buildProtocol(self.getPeer())
         assert self._protocol is not None, "the HTTP factory builds a protocol for every address"
         self._protocol.makeConnection(self)
@@ -108,7 +103,7 @@ class Exchange:
         for name, value in self._call.request.headers:
             if name[:1] == b":":
                 pseudo[name] = value
-            elif name != b"expect":  # nobody need wait: the window says how much may come
+            elif name != b"expect":  # flow control makes 100-continue unnecessary
                 fields.append((name, value))
         names = {name for name, _ in fields}
         if b":authority" in pseudo and b"host" not in names:
@@ -121,31 +116,31 @@ class Exchange:
         return b"\r\n".join([*lines, b"", b""])
 
     def message_received(self, message: bytes) -> None:
-        """Hand on a piece of the request's body."""
+        """Forward a chunk of the request body."""
         if message and not self._call.done and self._protocol is not None:
             framed = b"%x\r\n%b\r\n" % (len(message), message) if self._chunked else message
             self._protocol.dataReceived(framed)
 
     def half_closed(self) -> None:
-        """Hand on the end of the request."""
+        """Forward the end of the request body."""
         if self._chunked and self._protocol is not None:
             self._protocol.dataReceived(b"0\r\n\r\n")
 
     def cancelled(self) -> None:
-        """The client gave the request up, or is gone."""
+        """Report cancellation to the protocol as a lost connection."""
         self._lose(ConnectionLost())
 
     def writable(self) -> None:
-        """What was written has gone out."""
+        """Resume the producer after the send queue has drained."""
         if self._producer is not None and not self._producing:
             self._producing = True
             self._producer.resumeProducing()
 
-    # What the protocol does with its connection.
+    # Transport methods.
 
     @property
     def disconnecting(self) -> bool:
-        """Whether the answer is complete."""
+        """Whether the response is complete."""
         return self._call.done
 
     def reserve(self, length: int) -> bool:
@@ -163,7 +158,7 @@ class Exchange:
         return True
 
     def write(self, data: bytes) -> None:
-        """Send a piece of the answer."""
+        """Forward HTTP/1.1 response bytes to the stream."""
         if self._call.done:
             return
         if self._head is not None:
@@ -185,7 +180,7 @@ class Exchange:
         self.write(b"".join(data))
 
     def _answer_head(self, data: bytes) -> bytes:
-        """Send the head, and others before it that are only for information; return what follows."""
+        """Send the response headers, including 1xx responses, and return the remaining bytes."""
         while self._head is not None:
             head, is_whole, rest = data.partition(b"\r\n\r\n")
             if not is_whole:
@@ -200,7 +195,7 @@ class Exchange:
         return data
 
     def loseConnection(self) -> None:
-        """End the answer; give the request up if there is none."""
+        """End the response, or reset the stream if no headers were sent."""
         if self._call.done:
             return
         if self._head is not None:
@@ -210,7 +205,7 @@ class Exchange:
         self._call.connection.http2.send_trailers(self._call, b"")
 
     def abortConnection(self) -> None:
-        """Give the request up."""
+        """Reset the stream."""
         if not self._call.done:
             self._over()
             self._call.connection.http2.reset(self._call, ErrorCode.CANCEL)
@@ -239,7 +234,7 @@ class Exchange:
         return self._transport.getHost()
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
-        """Have a producer of pushes paused while the client does not take the answer; see `IConsumer`."""
+        """Register a push producer, which is paused while flow control blocks the response."""
         self._producer = producer
 
     def unregisterProducer(self) -> None:
@@ -251,7 +246,7 @@ class Exchange:
         self._call.pause()
 
     def resumeProducing(self) -> None:
-        """End `pauseProducing`."""
+        """Resume receiving the request body."""
         self._call.resume()
 
     def stopProducing(self) -> None:
@@ -260,7 +255,7 @@ class Exchange:
 
 
 def _fields(head: bytes) -> list[Header]:
-    """The head of an answer of HTTP/1.1, as HTTP/2 has it."""
+    """Convert an HTTP/1.1 status line and headers to HTTP/2 fields."""
     first, *lines = head.split(b"\r\n")
     fields = [(b":status", first.split(b" ", 2)[1])]
     for line in lines:

@@ -1,6 +1,6 @@
 """
-The API as JSON over HTTP: protobuf's mapping, with the names that etcd's gateway has.
+The JSON gateway: the gRPC methods over HTTP, compatible with etcd's gateway.
 
-Each request is a call of the same method that a gRPC client calls: ``routes`` finds it, ``mapping``
-translates messages, ``call`` is what the method answers to, and ``resource`` is the page.
+``resource`` accepts requests, ``routes`` finds the method, ``incoming`` and ``mapping`` convert messages, and
+``call`` sends responses.
 """

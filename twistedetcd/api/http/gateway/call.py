@@ -1,4 +1,4 @@
-"""A call that came as JSON, for the methods that gRPC's clients call."""
+"""Adapts an HTTP request to the call interface of the gRPC handlers."""
 
 from __future__ import annotations
 
@@ -33,25 +33,25 @@ STATUSES = {
     Code.UNAVAILABLE: 503,
     Code.UNAUTHENTICATED: 401,
 }
-"""The status of HTTP for each of gRPC's; 500 for the others."""
+"""HTTP status by gRPC code; 500 for unlisted codes."""
 
 
 class Waiting:
-    """What was written to a client that does not read."""
+    """Counts the bytes written while the transport is paused."""
 
     def __init__(self) -> None:
         self.bytes = 0
 
 
 class _Client(NamedTuple):
-    """What a method may ask of the connection."""
+    """Placeholder for the connection attributes that handlers read."""
 
     common_name: str | None = None
     peer: Any = None
 
 
 def described(metadata: Sequence[Header]) -> Request:
-    """What a method may ask of a request; ``metadata`` is what the client said beside it, as gRPC has it."""
+    """Build a gRPC request description from call metadata."""
     request = Request(None, None, b"identity", tuple(metadata), None)
     return request._replace(terms=terms(request))
 
@@ -59,17 +59,9 @@ def described(metadata: Sequence[Header]) -> Request:
 @implementer(IPushProducer)
 class JSONCall:
     """
-    One call, with what the API's methods use of `twistedetcd.protocols.grpc.calls.Call`.
+    A substitute for `twistedetcd.protocols.grpc.calls.Call` that writes JSON to the HTTP request ``web``.
 
-    Args:
-        web: The request of `twisted.web`.
-        request: What `described` returns.
-        response: The class of the answer.
-        streams: Whether the answer has any number of messages.
-        run_slowly: Does work in slices, between which others have their turns.
-
-    Attributes:
-        receiver: Of a streaming method, once there is one.
+    ``streams`` selects a streaming response. ``run_slowly`` encodes large responses in time slices.
     """
 
     receiver: Receiver | None = None
@@ -96,7 +88,7 @@ class JSONCall:
         self.connection = _Client()
         web.notifyFinish().addErrback(self._gone)
 
-    # The answer.
+    # Responses.
 
     def reply(self, message: bytes) -> None:
         """See `Call.reply`."""
@@ -113,12 +105,12 @@ class JSONCall:
             encoding.addErrback(self._not_encoded)
 
     def _reserve(self, length: int) -> bool:
-        """Whether a response may wait to be encoded.  Only HTTP/2 has several at a time, and so a limit."""
+        """Reserve buffer space for a response. Only HTTP/2 multiplexes, so only it has a limit."""
         reserve = getattr(getattr(self._web, "transport", None), "reserve", None)
         return reserve is None or bool(reserve(length))
 
     def _not_encoded(self, failure: Failure) -> None:
-        """The client has gone, or the member stops."""
+        """Handle encoding interrupted by a disconnect or shutdown."""
         error = failure.value
         if isinstance(error, EtcdError):
             self.fail(error.code, error.message)
@@ -130,9 +122,7 @@ class JSONCall:
         self.reply(b"".join(parts))
 
     def send(self, message: bytes) -> int:
-        """
-        See `twistedetcd.protocols.grpc.server.Call.send`; what lasts long is a stream, also with one answer.
-        """
+        """Send a stream message, or hold a long-running unary call's response until `finish`."""
         if self.done:
             return 0
         if not self._streams:
@@ -230,13 +220,13 @@ class JSONCall:
         self.queue = self.queue or Waiting()
 
     def resumeProducing(self) -> None:
-        """Go on with a client that has read what waited."""
+        """Notify the receiver that the send buffer has drained."""
         self.queue = None
         if self.receiver is not None and not self.done:
             self.receiver.writable()
 
     def stopProducing(self) -> None:
-        """The connection is lost, of which `_gone` hears, too."""
+        """Do nothing: `_gone` handles the lost connection."""
 
     def _gone(self, reason: object) -> None:
         if not self.done:

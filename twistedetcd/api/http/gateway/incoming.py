@@ -1,4 +1,4 @@
-"""The requests of a call, read from JSON that may come bit by bit."""
+"""Incremental parsing of JSON request bodies."""
 
 from __future__ import annotations
 
@@ -14,25 +14,20 @@ from twistedetcd.protocols.grpc.calls import Method
 
 _SPACE = b" \t\r\n"
 _MARKS = re.compile(rb'["{}\[\]]|\\.', re.DOTALL)
-"""What decides where a document ends; after a backslash, a quotation mark does not."""
+"""Tokens that delimit JSON documents, and escape sequences to skip."""
 
 
 class Documents:
-    """
-    Cuts a body into its JSON documents.  Each byte is looked at once, in however small pieces they come.
-
-    Attributes:
-        held: The beginning of a document whose end has not come.
-    """
+    """Splits a body into JSON documents in a single pass. ``held`` buffers an incomplete document."""
 
     def __init__(self) -> None:
         self.held = bytearray()
         self._depth = 0
         self._in_text = False
-        self._escapes = False  # the last byte was a backslash, and says what the next one means
+        self._escapes = False  # the previous chunk ended inside an escape sequence
 
     def cut(self, data: bytes) -> Iterator[bytes]:
-        """Take a piece, not an empty one; return the documents that end in it, and last what begins none."""
+        """Yield the documents that a non-empty chunk completes, then any input that is not an object."""
         begin = 0
         at = int(self._escapes)
         for mark in _MARKS.finditer(data, at):
@@ -63,15 +58,9 @@ class Documents:
 
 class Incoming:
     """
-    Hands the requests of a call to its method.
+    Decodes a JSON body into messages of class ``kind`` and passes them to a gRPC method.
 
-    Args:
-        call: The call.
-        method: What serves it.
-        kind: The class of its requests.
-        many: Whether they are any number, and not one.
-        message_bytes_max: The longest request, as protobuf has it.
-        document_bytes_max: The longest as JSON.
+    ``many`` selects client streaming. The two limits bound a request's protobuf and JSON sizes.
     """
 
     def __init__(
@@ -96,7 +85,7 @@ class Incoming:
             call.receiver = method.stream(call)
 
     def data_received(self, data: bytes) -> int:
-        """Take a piece of the body; returns how many bytes are kept until more comes."""
+        """Process a body chunk and return the number of bytes still buffered."""
         if self._is_over:
             return 0
         for document in self._documents.cut(data):
@@ -110,7 +99,7 @@ class Incoming:
         return held
 
     def half_closed(self) -> None:
-        """Handle the end of the body: what breaks off is wrong, and no request at all is an empty one."""
+        """Finish the body. Truncated JSON is invalid; an empty unary body is an empty request."""
         if not self._is_over and (self._documents.held or not self._many):
             self._take(bytes(self._documents.held) or b"{}")
         self._end()
@@ -125,7 +114,7 @@ class Incoming:
             decode(next(documents(document)), request)
         except MappingError as error:
             if self._many:
-                self._end()  # as with etcd's, which tells nobody
+                self._end()  # silently, as etcd's gateway does
             else:
                 self._call.fail(Code.INVALID_ARGUMENT, str(error))
             return

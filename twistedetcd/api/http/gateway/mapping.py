@@ -1,7 +1,7 @@
 """
 Protobuf's JSON, as etcd's gateway reads and writes it.
 
-Not by protobuf's own library: that takes a text which is no base64 for an empty one, and writes other names.
+The protobuf library is unsuitable: it decodes invalid base64 as empty and writes different field names.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ _KINDS = {
 _AS_TEXT = {FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64}  # JSON's numbers have 53 bits
 _SPACE = " \t\r\n"
 SLICE_BYTES = 128 * 1024
-"""How much of a large message is written at once: some 3 ms of work where keys are small."""
+"""Bytes encoded per time slice: about 3 ms with small keys."""
 
 
 class MappingError(ValueError):
-    """A text that is no such message; the text says why, in words like those of Go's library."""
+    """The JSON does not represent the expected message. The wording follows Go's protobuf library."""
 
 
 class _Object(list[tuple[str, Any]]):
@@ -48,12 +48,7 @@ _DECODER = json.JSONDecoder(object_pairs_hook=_Object, parse_float=Decimal, pars
 
 
 def documents(body: bytes) -> Iterator[Any]:
-    """
-    Read the JSON documents in a body, one after the other.
-
-    Raises:
-        MappingError: One of them is none.
-    """
+    """Yield the JSON documents in a body; raise `MappingError` for a malformed one."""
     try:
         text = body.decode()
     except UnicodeDecodeError as error:
@@ -73,18 +68,18 @@ def documents(body: bytes) -> Iterator[Any]:
         yield document
 
 
-# Into a message.
+# Decoding.
 
 
 class _Field(NamedTuple):
     descriptor: FieldDescriptor
     read: Callable[[Any], Any]
-    """Returns the value; ``None`` to leave the field alone."""
+    """Converts a JSON value; ``None`` leaves the field unset."""
 
 
 @cache
 def _fields(message: Descriptor) -> Mapping[str, _Field]:
-    """The fields of a kind of messages by their names, of which most have two."""
+    """Index a message type's fields by their protobuf and JSON names."""
     found = {}
     for field in message.fields:
         found[field.name] = found[field.camelcase_name] = found[field.json_name] = _Field(
@@ -178,7 +173,7 @@ def _is_bool(value: Any) -> bool:
 
 
 def _is_text(value: Any) -> bool:
-    """Whether a value is a text without half a character, which JSON can write."""
+    """Return whether a value is a string without unpaired surrogates."""
     return type(value) is str and not any("\ud800" <= letter <= "\udfff" for letter in value)
 
 
@@ -204,7 +199,7 @@ def _whole(field: FieldDescriptor, value: Any, lowest: int, highest: int) -> int
 
 
 def _bytes(field: FieldDescriptor, value: Any) -> bytes:
-    """Either alphabet of base64, with padding or without, as Go's library judges it."""
+    """Decode standard or URL-safe base64 with optional padding, as Go's protobuf library does."""
     if type(value) is not str or not value.isascii():
         raise _unfit(field, value)
     text = value
@@ -232,12 +227,12 @@ def _enum(field: Any, value: Any) -> int | None:
     return _whole(field, value, -(1 << 31), (1 << 31) - 1)
 
 
-# Out of a message.
+# Encoding.
 
 
 @cache
 def _part(field: Any) -> tuple[bytes, Callable[[Any], bytes]]:
-    """What stands before a field's value, and what writes that."""
+    """Return a field's JSON key prefix and value encoder."""
     one: Callable[[Any], bytes]
     if field.message_type is not None:
         one = encode
@@ -259,7 +254,7 @@ def _base64(value: bytes) -> bytes:
 
 
 def encode(message: Message) -> bytes:
-    """A message as JSON, under the names of the ``.proto`` files; what is not set is left out."""
+    """Encode a message as JSON with its ``.proto`` field names, omitting unset fields."""
     parts = []
     for field, value in message.ListFields():
         name, write = _part(field)
@@ -268,7 +263,7 @@ def encode(message: Message) -> bytes:
 
 
 def encode_slowly(message: Message) -> Work[list[bytes]]:
-    """The same for a large one, a slice at a time; returns the text in pieces."""
+    """Encode a large message in time slices and return the JSON chunks."""
     pieces = [b"{"]
     length = 0
     separator = b""
@@ -298,5 +293,5 @@ def encode_slowly(message: Message) -> Work[list[bytes]]:
 
 
 def text_of(document: Any) -> bytes:
-    """JSON without spaces."""
+    """Encode a value as compact JSON."""
     return json.dumps(document, separators=(",", ":"), ensure_ascii=False).encode(errors="replace")

@@ -1,4 +1,4 @@
-"""The pages below ``/v3/``."""
+"""The HTTP resource of the JSON gateway."""
 
 from __future__ import annotations
 
@@ -29,16 +29,10 @@ _IGNORED_NAME = (
 
 class Gateway(Page):
     """
-    Answers ``/v3/...``, and ``/v3beta/...`` alike.
+    Serves the gRPC methods as JSON under ``/v3/`` and ``/v3beta/``.
 
-    Args:
-        member: The member.
-        methods: Those that gRPC serves, by path.
-        message_bytes_max: The longest request, as protobuf has it.
-        certificates: Whether clients are known by their certificates.
-
-    Attributes:
-        body_bytes_max: The longest body: base64 makes three bytes four, and names take some, too.
+    ``certificates`` says whether client certificate authentication is enabled. The body limit is twice the
+    protobuf limit ``message_bytes_max``, to allow for base64 and field names.
     """
 
     methods = None
@@ -60,7 +54,6 @@ class Gateway(Page):
         return True
 
     def get(self, request: Any) -> bytes | int:
-        """Answer a request, whatever its method."""
         if self._certificates and self._member.auth.enabled and _names_somebody(request):
             request.setResponseCode(400)
             request.setHeader(b"Content-Type", b"text/plain; charset=utf-8")
@@ -85,7 +78,7 @@ class Gateway(Page):
         return NOT_DONE_YET
 
     def is_stream(self, path: bytes) -> bool:
-        """Whether requests for a path have any number of messages."""
+        """Return whether a path maps to a client-streaming method."""
         found = _route(path)
         return found is not None and METHODS[found].client_streaming
 
@@ -110,7 +103,7 @@ class Gateway(Page):
         return NOT_DONE_YET
 
     def _remember(self, request: Any) -> None:
-        """Have calls like this one made without reading their heads again."""
+        """Cache a handler so that requests with identical headers skip header parsing."""
         found = _route(request.path)
         if found is None or self._certificates or request.method != b"POST":
             return
@@ -135,7 +128,7 @@ def _route(path: bytes) -> str | None:
 
 
 def _authorize(headers: Headers, request: Any) -> None:
-    """Take the token from where a browser's WebSocket can have one."""
+    """Copy the token from the WebSocket subprotocol or cookie to the Authorization header."""
     offered = request.getHeader(b"Sec-WebSocket-Protocol")
     if offered is not None:
         _, is_there, token = offered.partition(_BEARER.encode() + b",")
@@ -146,7 +139,7 @@ def _authorize(headers: Headers, request: Any) -> None:
 
 
 def _metadata(request: Any) -> list[Header]:
-    """What gRPC's clients say by metadata; that it comes by a gateway hides the client's certificate."""
+    """Convert HTTP headers to gRPC metadata, marked so that the client certificate is ignored."""
     found: list[Header] = [(b"grpcgateway-accept", b"*/*")]
     for name, values in request.requestHeaders.getAllRawHeaders():
         name = name.lower()

@@ -1,4 +1,4 @@
-"""Which gRPC method a path stands for."""
+"""The mapping from gateway URLs to gRPC methods."""
 
 from __future__ import annotations
 
@@ -62,4 +62,4 @@ _PATHS = """
 ROUTES: Mapping[str, str] = MappingProxyType(
     {path: f"/{method}" for path, method in (line.split() for line in _PATHS.strip().splitlines())}
 )
-"""The path of a gRPC method by what follows ``/v3/``; all are asked by POST, with the request as the body."""
+"""gRPC method by URL path after ``/v3/``. All routes use POST."""
