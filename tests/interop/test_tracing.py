@@ -92,7 +92,7 @@ class TracingTests(ProcessCase):
         )
         for _ in range(3):
             self.server.call(PUT, PutRequest(key=b"a"))
-        wait_until(lambda: b"does not take spans" in self.server.log.read_bytes(), "a warning")
+        wait_until(lambda: b"is not accepting spans" in self.server.log.read_bytes(), "a warning")
         self.server.call(PUT, PutRequest(key=b"a"))
         self.assertEqual(-signal.SIGTERM, self.server.stop())
         lines = [json.loads(line) for line in self.server.log.read_text().splitlines()]

@@ -104,7 +104,7 @@ def check_metadata(member: EtcdServer, asked: CallMetadata) -> None:
         member.require_leader()
 
 
-class _Deaf:
+class _NullReceiver:
     """The receiver of a call that has ended: it ignores everything."""
 
     def message_received(self, message: bytes) -> None:
@@ -120,7 +120,7 @@ class _Deaf:
         pass
 
 
-DEAF: Receiver = _Deaf()
+DEAF: Receiver = _NullReceiver()
 
 
 def unsupported(path: str) -> Method:

@@ -49,7 +49,7 @@ class _Queue:
         self.bytes = 0
 
 
-class _Answer(Deferred[Any]):
+class _UnaryCall(Deferred[Any]):
     """A unary call that is also the Deferred for its response."""
 
     connection = _Connection()
@@ -57,7 +57,7 @@ class _Answer(Deferred[Any]):
     done = False
 
     def __init__(self, channel: InProcessChannel, request: Request, parse: Callable[[bytes], Any]) -> None:
-        super().__init__(_Answer._given_up)  # type: ignore[arg-type]
+        super().__init__(_UnaryCall._given_up)  # type: ignore[arg-type]
         self._channel = channel
         self.request = request
         self._parse = parse
@@ -115,7 +115,7 @@ class _Direct(Deferred[Any]):
             self.errback(StoppedError())
 
 
-class _Served:
+class _StreamCall:
     """The server side of an in-process streaming call; passes each response to ``take``."""
 
     connection = _Connection()
@@ -147,10 +147,10 @@ class _Served:
             self.queue.messages.append(message)
             self.queue.bytes += len(message)
             return self.queue.bytes
-        self._hand_over(message)
+        self._deliver(message)
         return 0
 
-    def _hand_over(self, message: bytes) -> None:
+    def _deliver(self, message: bytes) -> None:
         try:
             self._take(message)
         except Exception:  # application errors must not reach the member
@@ -189,7 +189,7 @@ class _Served:
         """Deliver the queued responses."""
         queue, self.queue = self.queue, None
         while queue is not None and queue.messages and self.queue is None and not self.ended.called:
-            self._hand_over(queue.messages.popleft())
+            self._deliver(queue.messages.popleft())
         if self.ended.called:
             return
         if self.queue is not None and queue is not None:
@@ -230,7 +230,7 @@ def _cut(messages: bytes) -> Iterator[bytes]:
 class _OpenCall:
     """The client side of an in-process streaming call."""
 
-    def __init__(self, served: _Served, method: Method) -> None:
+    def __init__(self, served: _StreamCall, method: Method) -> None:
         self._served = served
         self._method = method
         self.ended = served.ended
@@ -287,12 +287,12 @@ class InProcessChannel:
         }
         self._clock = clock
         self._request = Request(None, None, b"identity", (), None, CallMetadata(False, False, user=user))
-        self.waiting: dict[_Answer | _Direct, None] = {}
-        self._open: dict[_Served, None] = {}
+        self.waiting: dict[_UnaryCall | _Direct, None] = {}
+        self._open: dict[_StreamCall, None] = {}
         self.closed = False
 
     def _begin(self, path: str, take: Callable[[bytes], None]) -> _OpenCall:
-        served = _Served(self._request, take)
+        served = _StreamCall(self._request, take)
         self._open[served] = None
         served.ended.addBoth(self._forget, served)
         if self.closed:
@@ -300,7 +300,7 @@ class InProcessChannel:
             return _OpenCall(served, _NOTHING)
         return _OpenCall(served, self._known[path][1])
 
-    def _forget(self, result: Any, served: _Served) -> Any:
+    def _forget(self, result: Any, served: _StreamCall) -> Any:
         self._open.pop(served, None)
         return result
 
@@ -309,7 +309,7 @@ class InProcessChannel:
         parse, method = self._known[path]
         answer: Deferred[Any]
         if method.unary is not None and not self.closed:
-            answer = call = _Answer(self, self._request, parse)
+            answer = call = _UnaryCall(self, self._request, parse)
             method.unary(call, request.SerializeToString())  # type: ignore[arg-type]
             self.waiting[call] = None
         else:
@@ -319,7 +319,7 @@ class InProcessChannel:
             answer = waiting.ended.addCallback(lambda _: parse(found[0]))
         return answer if seconds is None else answer.addTimeout(seconds, self._clock, _too_late)
 
-    def answer(self, call: _Answer | _Direct, result: Any) -> None:
+    def answer(self, call: _UnaryCall | _Direct, result: Any) -> None:
         """Deliver a call's result, delaying a synchronous one so that loops cannot starve the reactor."""
         if call in self.waiting:
             del self.waiting[call]
@@ -327,7 +327,7 @@ class InProcessChannel:
         else:
             self._clock.callLater(0, self._answer_late, call, result)
 
-    def _answer_late(self, call: _Answer | _Direct, result: Any) -> None:
+    def _answer_late(self, call: _UnaryCall | _Direct, result: Any) -> None:
         self.waiting.pop(call, None)
         if not call.called:
             call.callback(result)

@@ -47,7 +47,7 @@ class LocalCalls:
 
     def txn(self, request: TxnRequest) -> Deferred[TxnResponse]:
         """Execute a transaction; raise `EtcdError` if it is rejected."""
-        asked: Any = _Asked(TxnResponse, self._call)
+        asked: Any = _InternalCall(TxnResponse, self._call)
         self._kv.txn(asked, request.SerializeToString(), request)
         answer: Deferred[TxnResponse] = asked.answer
         return answer
@@ -59,7 +59,7 @@ class LocalCalls:
     async def grant(self, ttl_seconds: int) -> int:
         """Grant a lease and return its ID; raise `EtcdError` if it is rejected."""
         request = LeaseGrantRequest(TTL=ttl_seconds)
-        asked: Any = _Asked(LeaseGrantResponse, self._call)
+        asked: Any = _InternalCall(LeaseGrantResponse, self._call)
         self._lease.grant(asked, request.SerializeToString(), request)
         response: LeaseGrantResponse = await asked.answer
         return response.ID
@@ -70,7 +70,7 @@ class LocalCalls:
 
         It also fires if the revisions to look at were compacted, so read the key again.
         """
-        gone = _Gone()
+        gone = _DeletionWaiter()
         watches = self.member.watches
         watch = watches.watch(key, None, gone, revision + 1, None, _DELETES)
         # However the wait ends, the watch is not needed any longer.
@@ -82,7 +82,7 @@ def _ended(result: Any, watches: Any, watch: Any) -> Any:
     return result
 
 
-class _Asked:
+class _InternalCall:
     """An internal call made on behalf of a client call; ``answer`` fires with the response."""
 
     done = False
@@ -107,7 +107,7 @@ class _Asked:
 
 
 @implementer(IWatchReceiver)
-class _Gone:
+class _DeletionWaiter:
     """Waits for one key to be deleted."""
 
     ready = True

@@ -58,7 +58,7 @@ class LongRunningCall:
 
     def message_received(self, message: bytes) -> None:
         if self._begun:
-            self.fail(Code.INTERNAL, "grpc: a request of this kind has one message, another one followed it")
+            self.fail(Code.INTERNAL, "grpc: this method takes one message, but the client sent more")
             return
         self._begun = True
         try:

@@ -208,7 +208,7 @@ class SpanQueueTests(SynchronousTestCase):
                 self.end(spans.SPANS_MAX)
                 self.clock.advance(spans.SEND_SECONDS)
             self.assertEqual(
-                ["The collector of traces does not take spans: no: UNAVAILABLE"], [*map(formatEvent, events)]
+                ["trace collector is not accepting spans: no: UNAVAILABLE"], [*map(formatEvent, events)]
             )
             self.clock.advance(spans.WARNING_SECONDS)
         self.assertEqual([LogLevel.warn] * 2, [event["log_level"] for event in events])

@@ -255,11 +255,11 @@ class SignedTests(TokenCase):
             ("ES256", "", "", "needs priv-key or pub-key"),
             ("HS256", "", public, "needs priv-key"),
             ("ES256", self.path + "-", "", "No such file"),
-            ("ES256", public, "", "holds no such key"),
-            ("RS256", private, "", "is not one for RS256"),
-            ("ES256", other, "", "is not one for ES256"),
-            ("RS256", other, public, "is not one for RS256"),
-            ("ES256", wrong_curve, "", "is not one for ES256"),
+            ("ES256", public, "", "contains no usable PEM key"),
+            ("RS256", private, "", "is unsuitable for RS256"),
+            ("ES256", other, "", "is unsuitable for ES256"),
+            ("RS256", other, public, "is unsuitable for RS256"),
+            ("ES256", wrong_curve, "", "is unsuitable for ES256"),
             ("HS256", str(empty), "", "is empty"),
         ):
             error = self.assertRaises(MemberError, self.tokens, method, signs, checks)

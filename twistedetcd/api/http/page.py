@@ -15,8 +15,8 @@ from twistedetcd.api.http.cors import OriginPolicy
 from twistedetcd.server.member import EtcdServer
 
 _MISDIRECTED = (
-    b"This member is not known by the name in the Host header.  Somebody may have pointed that name to it, "
-    b"to have your browser read what is here (CVE-2018-5702).\nIf it is right, add it to --host-whitelist.\n"
+    b"The Host header names a host that is not allowed. The request was rejected "
+    b"to prevent DNS rebinding (CVE-2018-5702).\nIf the hostname is correct, add it to --host-whitelist.\n"
 )
 
 

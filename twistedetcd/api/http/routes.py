@@ -137,7 +137,7 @@ def site(
             root.putChild(name, gateway)
     for name, page in own.items():
         if name in root.children:
-            raise MemberError(f"the member has a page {name.decode()!r} itself")
+            raise MemberError(f"HTTP endpoint {name.decode()!r} is built in; choose another path")
         root.putChild(name, page)
     if gateway is None:
         return BoundedSite(root, clock, Bodies(tuple(prefixes), body_bytes_max))

@@ -44,7 +44,7 @@ class JSONLines:
             self._lost = False
         except OSError as error:
             if not self._lost:
-                _log.error("The audit log cannot be written, lines are lost: {error}", error=error)
+                _log.error("cannot write the audit log; dropping records: {error}", error=error)
             self._lost = True
 
 

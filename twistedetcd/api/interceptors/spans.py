@@ -78,7 +78,7 @@ class SpanQueue(SpanProcessor):
         if len(self._waiting) < SPANS_MAX:
             self._waiting.append(span)
         else:
-            self._warn(f"{SPANS_MAX} wait for it")
+            self._warn(f"export queue is full ({SPANS_MAX} spans)")
 
     def finish(self) -> Deferred[None]:
         """Flush the queue and stop, within `LAST_SECONDS_MAX`."""
@@ -108,16 +108,16 @@ class SpanQueue(SpanProcessor):
             except CancelledError:
                 raise
             except Exception:
-                self._log.failure("Some spans cannot be sent")
+                self._log.failure("failed to export spans; dropping the batch")
             del self._waiting[: len(batch)]
 
     def _give_up(self, failure: Failure) -> None:
         failure.trap(TimeoutError)
-        self._warn("no answer before the end of the member")
+        self._warn("export timed out during shutdown")
         self._waiting.clear()
 
     def _warn(self, reason: str) -> None:
         now = self._clock.seconds()
         if now - self._warned_at >= WARNING_SECONDS:
             self._warned_at = now
-            self._log.warn("The collector of traces does not take spans: {reason}", reason=reason)
+            self._log.warn("trace collector is not accepting spans: {reason}", reason=reason)

@@ -132,7 +132,7 @@ class Maintenance:
         """Defragment this member's backend while it continues to serve requests."""
         defragmentation = self._member.defragmentation
         if defragmentation is None:
-            raise UnsupportedError("this member's engine cannot be replaced by another")
+            raise UnsupportedError("this member's backend does not support defragmentation")
         answer(call, defragmentation.run().addCallbacks(lambda _: b"", self._not_defragmented))
 
     def _not_defragmented(self, failure: Failure) -> NoReturn:

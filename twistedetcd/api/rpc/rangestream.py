@@ -143,7 +143,7 @@ def _check_plain(request: RangeRequest) -> None:
     is_ascending = request.sort_target == RangeRequest.KEY and request.sort_order != RangeRequest.DESCEND
     if any(filters) or not (is_ascending or request.sort_order == RangeRequest.NONE):
         raise EtcdError.told(
-            Code.UNIMPLEMENTED, "etcdserver: a streamed range has neither an order nor a filter by revision"
+            Code.UNIMPLEMENTED, "etcdserver: RangeStream does not support sorting or revision filters"
         )
 
 

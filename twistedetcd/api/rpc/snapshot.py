@@ -36,7 +36,7 @@ class SnapshotAPI:
     def __init__(self, member: EtcdServer, access: Access) -> None:
         self._member = member
         self._access = access
-        self._under_way = 0
+        self._in_flight = 0
 
     def method(self) -> Method:
         return lasting(self._member, SnapshotRequest, self.snapshot, keep_code=True)
@@ -56,18 +56,18 @@ class SnapshotAPI:
             EtcdError: The caller lacks the root role.
         """
         await self._access.admission(call.call, self._access.auth.check_root)
-        if self._under_way >= SNAPSHOTS_MAX:
+        if self._in_flight >= SNAPSHOTS_MAX:
             raise TooManyRequestsError
-        self._under_way += 1
+        self._in_flight += 1
         sending = Deferred.fromCoroutine(self._send(call))
         call.on_gone = sending.cancel
         try:
             return await sending
         except BackendError as error:
-            self._log.warn("A snapshot broke off: {error}", error=error)
+            self._log.warn("failed to send database snapshot to client: {error}", error=error)
             raise SnapshotBrokenOffError from error
         finally:
-            self._under_way -= 1
+            self._in_flight -= 1
 
     async def _send(self, call: LongRunningCall) -> bytes:
         state, image = await self._member.image()
@@ -75,7 +75,9 @@ class SnapshotAPI:
         size = image.size_bytes
         try:
             self._log.info(
-                "Send a client the snapshot at {index}, {size} bytes", index=state.index, size=size
+                "sending database snapshot to client at index {index}, {size} bytes",
+                index=state.index,
+                size=size,
             )
             digest = hashlib.sha256()
             sent = 0
@@ -91,7 +93,7 @@ class SnapshotAPI:
         finally:
             image.close()
         self._member.exchange.streamed.add(self._member.clock.seconds() - began)
-        self._log.info("Sent a client the snapshot at {index}", index=state.index)
+        self._log.info("sent database snapshot to client at index {index}", index=state.index)
         return _message(digest.digest(), 0, version)
 
 

@@ -61,19 +61,19 @@ class Access:
         try:
             caller = self.check(call, check) if self.auth.enabled else None
         except EtcdError:
-            self._admit_later(_Judged(call, check, go_on, refused))
+            self._admit_later(_PendingCheck(call, check, go_on, refused))
         else:
             _go_on(caller, go_on, refused)
 
-    def _admit_later(self, judged: _Judged) -> None:
+    def _admit_later(self, judged: _PendingCheck) -> None:
         """Repeat the check after catching up. Without a leader, fail so that the client can fail over."""
         try:
             self._member.require_leader()
-            self._member.read(self._judge_again, judged, None, for_learners=True)
+            self._member.read(self._recheck, judged, None, for_learners=True)
         except EtcdError as unable:
             judged.refused(unable)
 
-    def _judge_again(self, judged: _Judged, _: None) -> None:
+    def _recheck(self, judged: _PendingCheck, _: None) -> None:
         try:
             caller = self.check(judged.call, judged.check) if self.auth.enabled else None
         except EtcdError as error:
@@ -157,7 +157,7 @@ def check_user(caller: Caller) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class _Judged:
+class _PendingCheck:
     """An authorization retry that waits for an empty linearizable read."""
 
     call: Any

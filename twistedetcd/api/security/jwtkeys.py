@@ -109,7 +109,7 @@ def read_keys(options: SignedTokenOptions) -> Keys:
             keys.verify(keys.sign({}))
     except (PyJWTError, ValueError, TypeError) as error:
         path = options.private_key_file or options.public_key_file
-        raise MemberError(f"--auth-token: the key in {path} is not one for {method}: {error}") from error
+        raise MemberError(f"--auth-token: the key in {path} is unsuitable for {method}: {error}") from error
     return keys
 
 
@@ -144,9 +144,9 @@ def _read_pem(path: str, loaders: Sequence[Callable[[bytes], Any]], method: str)
                 reason = str(error)
                 continue
             if not isinstance(key, _KEY_TYPES[method[:2]]):
-                raise MemberError(f"--auth-token: the key in {path} is not one for {method}")
+                raise MemberError(f"--auth-token: the key in {path} is unsuitable for {method}")
             return key
-    raise MemberError(f"--auth-token: {path} holds no such key as PEM: {reason}")
+    raise MemberError(f"--auth-token: {path} contains no usable PEM key: {reason}")
 
 
 def _read(path: str) -> bytes:

@@ -138,9 +138,7 @@ class SignedTokens:
                     self._keys = read_keys(self._options)
                     self._known.clear()
             except MemberError as error:
-                self._log.warn(
-                    "Changed keys of tokens cannot be used, the old ones stay: {error}", error=error
-                )
+                self._log.warn("cannot reload JWT keys; keeping the previous keys: {error}", error=error)
         return self._keys
 
     def caller(self, token: str) -> Caller | None:
@@ -161,7 +159,7 @@ class SignedTokens:
         try:
             claims = keys.verify(token)
         except ValueError as error:
-            self._log.debug("A token is refused: {reason}", reason=str(error))
+            self._log.debug("rejected invalid JWT: {reason}", reason=str(error))
             return None
         name, revision = claims.get("username"), claims.get("revision", "")
         begins, expires = claims.get("nbf", 0), claims.get("exp", inf)

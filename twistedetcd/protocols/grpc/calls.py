@@ -184,7 +184,7 @@ class Call(Stream):
             ValueError: The metadata is invalid or too large, or the response has started.
         """
         if self.started:
-            raise ValueError("the response has begun")
+            raise ValueError("cannot set metadata after the response has begun")
         self._metadata = checked_metadata(metadata)
         self.plain = False
 
@@ -297,20 +297,20 @@ class Call(Stream):
             self.request.calls.refused[Code.CANCELLED] += 1
             if self.connection is not None:
                 self.connection.forget(self)
-            self._tell_cancelled()
+            self._notify_cancelled()
 
     def break_off(self, code: Code, message: str) -> None:
         """Fail the call and notify its handler of the cancellation."""
         if not self.done:
             self.fail(code, message)
-            self._tell_cancelled()
+            self._notify_cancelled()
 
     def reject(self, code: Code, message: str) -> None:
         """Abort the call because a request message is unacceptable."""
         self.rejected = True
         self.break_off(code, message)
 
-    def _tell_cancelled(self) -> None:
+    def _notify_cancelled(self) -> None:
         if self.receiver is not None:
             self.receiver.cancelled()
         elif self.on_cancelled is not None:

@@ -77,10 +77,10 @@ def streaming(
         handle: Takes a request iterator and the `Call`; yields responses. Backpressure applies both ways.
         serialize: Encodes a response.
     """
-    return Method(stream=lambda call: _Conversation(call, parse, handle, serialize))
+    return Method(stream=lambda call: _HandlerStream(call, parse, handle, serialize))
 
 
-class _Conversation:
+class _HandlerStream:
     """The `Receiver` of a streaming call: an iterator for the handler, a pump for what it yields."""
 
     def __init__(

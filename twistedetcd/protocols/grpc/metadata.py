@@ -93,9 +93,9 @@ def checked_metadata(metadata: Iterable[Header]) -> tuple[Header, ...]:
     )
     for name, value in headers:
         if not _NAME.fullmatch(name) or _RESERVED.fullmatch(name):
-            raise ValueError(f"metadata cannot be called {name!r}")
+            raise ValueError(f"invalid or reserved metadata name {name!r}")
         if not _VALUE.fullmatch(value):
-            raise ValueError(f"metadata that is not printable ASCII needs a name in -bin: {name!r}")
+            raise ValueError(f"metadata that is not printable ASCII needs a name ending in -bin: {name!r}")
     if sum([len(name) + len(value) for name, value in headers]) > METADATA_BYTES_MAX:
-        raise ValueError(f"metadata of more than {METADATA_BYTES_MAX} bytes")
+        raise ValueError(f"metadata exceeds the limit of {METADATA_BYTES_MAX} bytes")
     return headers

@@ -170,7 +170,7 @@ class JSONCall:
         """See `Call.break_off`."""
         if not self.done:
             self.fail(code, message)
-            self._tell_cancelled()
+            self._notify_cancelled()
 
     def _end(self, status: int, body: bytes) -> None:
         if not self.done:
@@ -231,9 +231,9 @@ class JSONCall:
     def _gone(self, reason: object) -> None:
         if not self.done:
             self.done = True
-            self._tell_cancelled()
+            self._notify_cancelled()
 
-    def _tell_cancelled(self) -> None:
+    def _notify_cancelled(self) -> None:
         if self.receiver is not None:
             self.receiver.cancelled()
         elif self.on_cancelled is not None:

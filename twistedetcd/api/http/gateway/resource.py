@@ -54,7 +54,7 @@ class Gateway(Page):
         return True
 
     def get(self, request: Any) -> bytes | int:
-        if self._certificates and self._member.auth.enabled and _names_somebody(request):
+        if self._certificates and self._member.auth.enabled and _has_common_name(request):
             request.setResponseCode(400)
             request.setHeader(b"Content-Type", b"text/plain; charset=utf-8")
             return _IGNORED_NAME
@@ -150,7 +150,7 @@ def _metadata(request: Any) -> list[Header]:
     return found
 
 
-def _names_somebody(request: Any) -> bool:
+def _has_common_name(request: Any) -> bool:
     shown = getattr(request.transport, "getPeerCertificate", lambda: None)()
     return shown is not None and bool(shown.get_subject().CN)
 
