@@ -1,4 +1,4 @@
-"""What a request may add to a store, as etcd estimates it: a quota counts by this."""
+"""Estimates of the space that a request uses against the quota, matching etcd's."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.apply import txn
 from twistedetcd.apply.txn import Operation, Transaction, apart
 
-KEY_BYTES = 256  # for a key, besides itself and its value
+KEY_BYTES = 256  # overhead per key, in addition to the key and value
 LEASE_BYTES = 64
 COST_PER_BYTE_MAX = 40
-"""No entry costs more than so many times its length: the shortest put in a transaction has seven bytes."""
+"""Upper bound on cost per byte of an entry; the shortest put in a transaction has seven bytes."""
 
 
 def cost(kind: str, request: Any) -> int:
-    """Bytes that a request may add; 0 for one that adds none, and is therefore carried out at any size."""
+    """Return the bytes that a request may add to the store; 0 exempts it from the quota."""
     if kind == kinds.PUT:
         return _put(request)
     if kind == kinds.TXN:

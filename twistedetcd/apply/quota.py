@@ -1,4 +1,4 @@
-"""The link that notices when entries fill a store up to its quota."""
+"""The applier that charges writes against the backend quota."""
 
 from __future__ import annotations
 
@@ -15,14 +15,10 @@ from twistedetcd.interfaces import IApplier
 @implementer(IApplier)
 class QuotaApplier:
     """
-    In the chain while the store may reach its quota before it is measured again.
+    Reports each request's estimated size to ``spend``; installed only when the quota is nearly used.
 
-    It refuses nothing, since the other members carry the request out as well; its member then raises the
-    alarm that stops them all at the same entry.
-
-    Args:
-        following: The next link.
-        spend: Told of the bytes that a request may have added.
+    It rejects nothing, because the other members apply the request too. The member raises a NOSPACE alarm
+    instead, which stops writes on all members at the same entry.
     """
 
     def __init__(self, following: IApplier, spend: Callable[[int], None]) -> None:

@@ -1,11 +1,7 @@
 """
-server: one member.
+One etcd member: requests are ordered by raft, saved to the WAL and applied, batched per reactor turn.
 
-Proposals go in, raft orders them, the log keeps them, the applier carries them out, and the waiting clients
-are answered; everything that one reactor turn brought, at once.
-
-Yours to change: limits, timers.
-With care: the order save → send → apply → advance in ``raftnode.py``; what the consistent index says of a
-batch in ``committer.py``.
-Never: an implementation of a contract; `twistedetcd.startup.assembly` hands those in.
+Start at ``member``. Safety depends on the order save, send, apply, advance in ``consensus.raftnode``, and on
+the consistent index that ``storage.committer`` writes with each batch. This package depends only on the
+plugin interfaces; `twistedetcd.startup.assembly` passes in their implementations.
 """

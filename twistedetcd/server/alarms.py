@@ -1,4 +1,4 @@
-"""Raises alarms, and ends those that may end by themselves."""
+"""Activation and automatic disarming of the cluster's alarms."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from twistedetcd.server.storage.quota import Quota
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
 
-AGAIN_SECONDS = 5.0  # before an alarm that could not be raised is tried again
+AGAIN_SECONDS = 5.0  # delay before a blocked alarm request is retried
 
 _WAYS_BACK: dict[int, str] = {
     NOSPACE: "delete keys that are not needed, compact, then run: etcdctl alarm disarm",
@@ -38,17 +38,9 @@ _Asking: TypeAlias = tuple[int, int, int]  # an action, a kind of alarm and a me
 
 class AlarmController:
     """
-    One member's part in the alarms.
+    Proposes alarm changes for this member, and logs those that are applied.
 
-    Args:
-        now: The clock.
-        ourselves: This member's id.
-        alarms: Those of the cluster.
-        capabilities: An alarm is raised once all members know what it forbids.
-        propose: Proposes a request of the member's own, whether or not there is a leader.
-        quota: That of the member's store.
-        pending: Records the progress of compactions.
-        disarms: Whether the alarm about it ends when there is room again.
+    With ``disarms``, the member's NOSPACE alarm is disarmed automatically once space is free.
     """
 
     _log = Logger()
@@ -76,7 +68,7 @@ class AlarmController:
         self._disarms = disarms
         self._known = {(alarm.alarm, alarm.memberID) for alarm in alarms.active()}
         self._asking: dict[_Asking, float] = {}
-        """What was asked for, and until when it is not asked for again."""
+        """Alarm requests already made, with the earliest time at which each may be repeated."""
         alarms.on_changed.append(self._changed)
         quota.on_full.append(self._quota_exceeded)
 
@@ -87,12 +79,12 @@ class AlarmController:
             self.activate(NOSPACE, self._id)
 
     def activate(self, kind: int, member: int) -> None:
-        """Raise an alarm, unless it is active; if that fails, the next one who sees the cause tries again."""
+        """Raise an alarm unless it is active. A failed proposal is retried only by a later call."""
         if not self._alarms.is_active(kind, member):
             self._ask(AlarmRequest.ACTIVATE, kind, member)
 
     def disarm(self) -> None:
-        """Disarm this member's alarm about space if it may, and there is some; called again and again."""
+        """Disarm this member's NOSPACE alarm if auto-disarm is on and space is free."""
         if self._disarms and self._quota.has_room and self._alarms.is_active(NOSPACE, self._id):
             self._ask(AlarmRequest.DEACTIVATE, NOSPACE, self._id)
 
@@ -118,7 +110,7 @@ class AlarmController:
         self._log.warn("No alarm: {reason}", reason=failure.getErrorMessage())
 
     def _changed(self) -> None:
-        """Tell what all members see happen."""
+        """Log the alarms that were raised or disarmed."""
         active = {(alarm.alarm, alarm.memberID) for alarm in self._alarms.active()}
         for kind, member in sorted(active - self._known):
             log_event(
@@ -142,16 +134,14 @@ def _way_back(kind: int, member: int) -> str:
 
 
 class _Asked:
-    """Waits for a request about an alarm, so that it is not made again meanwhile."""
+    """A `Waiter` that allows an alarm request to be repeated once it has completed."""
 
     def __init__(self, asking: dict[_Asking, float], asked: _Asking) -> None:
         self._asking = asking
         self._asked = asked
 
     def reply(self, message: bytes) -> None:
-        """See `Waiter`."""
         self._asking.pop(self._asked, None)
 
     def fail(self, code: Code, message: str) -> None:
-        """See `Waiter`."""
         self._asking.pop(self._asked, None)

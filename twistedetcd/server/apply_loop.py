@@ -1,8 +1,8 @@
 """
-Carries out committed entries in order, each exactly once, and answers the clients that wait for them.
+Applies committed entries in order, exactly once, and responds to the waiting clients.
 
-Most entries are done at once.  One that changes thousands of keys takes many turns of the reactor: then those
-behind it wait in a backlog, and all readers see the state before it.
+An entry that changes thousands of keys takes many reactor turns. Meanwhile later entries wait in a backlog,
+and readers see the state before the entry.
 """
 
 from __future__ import annotations
@@ -33,35 +33,30 @@ _NOT_DELIVERED = "failed to deliver the response to an applied request"
 
 
 class _Slow(NamedTuple):
-    """An entry that takes many turns."""
+    """An entry that takes many reactor turns to apply."""
 
     entry: Entry
     kind: str
     since: float
     waiter: Waiter | None
     until: float
-    """When the waiter's time is up."""
+    """The request's deadline."""
 
 
 class ApplyLoop:
     """
-    Applies one member's log.
+    Passes committed entries to the applier chain.
 
     Args:
-        clock: For the turns of slow entries.
-        proposals: The requests in flight, whose waiters get the results.
-        applier: The outermost applier of the chain.
         applied: Index and term of the last entry that the backend has applied.
-        times: Records how long entries take.
-        failed: Called when an entry cannot be carried out; the member must stop.
-        late: Told of requests that are answered late.
+        failed: Called when an entry cannot be applied; the member must stop.
 
     Attributes:
         index: The index of the last applied entry.
-        term: Its term.
+        term: That entry's term.
         on_raft_entry: Called with each entry that holds no request, even if the backend has applied it.
         on_applied: Called after each batch of entries.
-        on_caught_up: Called with index and term after entries that had to wait were applied.
+        on_caught_up: Called with index and term after the backlog was applied.
     """
 
     _log = Logger()
@@ -85,7 +80,7 @@ class ApplyLoop:
         self._applier = applier
         self._slices = Slices(clock)
         self._backlog: deque[Entry] = deque()
-        """Committed entries behind one that takes many turns."""
+        """Committed entries that wait for a slow entry or a snapshot installation."""
         self._slow: _Slow | None = None
         self._held = False
         """Whether the store is being replaced; until that is done, committed entries wait in the backlog."""
@@ -96,40 +91,36 @@ class ApplyLoop:
         """The lease whose keys the slow entry deletes; 0 for none."""
 
     def stop(self) -> None:
-        """Carry out nothing more.  What a slow entry did must not be committed; what waits for it fails."""
+        """Stop applying. A partly applied entry fails, and its writes must not be committed."""
         self._stopped = True
         self._slices.stop()
 
     @property
     def behind(self) -> bool:
-        """Whether an entry is half carried out, or the store is being replaced; other entries may wait."""
+        """Whether applying is blocked by a partly applied entry or a snapshot installation."""
         return self._slow is not None or self._held
 
     @property
     def full(self) -> bool:
-        """Whether so many entries wait that no more should be proposed."""
+        """Whether the backlog is too long to accept more proposals."""
         return len(self._backlog) >= BACKLOG_MAX
 
     def hold(self) -> None:
-        """Carry out nothing until `go_on`; no entry may be half carried out."""
+        """Pause applying until `resume`. No entry may be partly applied."""
         assert self._slow is None, "an entry is half carried out"
         self._held = True
 
     def go_on(self, index: int, term: int) -> None:
-        """Go on after an entry whose effects came with another store."""
+        """Resume applying after the last entry of an installed snapshot."""
         self._held = False
         self.index, self.term = index, term
         self._apply_backlog()
 
     def apply(self, entries: Sequence[Entry]) -> int:
         """
-        Carry out committed entries.
+        Apply committed entries, queueing any that follow a slow one, and return the last applied index.
 
-        Returns:
-            The index of the last one carried out.  After one that takes many turns the others are put off.
-
-        Raises:
-            Exception: An entry cannot be carried out; the member must stop.
+        If this raises, the member must stop.
         """
         if self._slow is None and not self._held:
             self._check_next(entries[0])
@@ -139,7 +130,7 @@ class ApplyLoop:
         return self.index
 
     def _check_next(self, entry: Entry) -> None:
-        """Check that no entry is missing before this one: it would be missing for ever."""
+        """Raise `InvariantError` if applying ``entry`` would skip an index."""
         if entry.index > self.index + 1:
             raise InvariantError(f"entry {entry.index} is to be applied after entry {self.index}")
 
@@ -147,7 +138,7 @@ class ApplyLoop:
         take = self._proposals.take
         applier = self._applier
         times = self.times
-        since, kind, count = times.now(), "", 0  # of the entries of one kind that were done last
+        since, kind, count = times.now(), "", 0  # the current run of entries of one kind
         in_time, late = self._late.since(since), list[tuple[float, Any]]()
         for entry in entries:
             data = entry.data
@@ -173,7 +164,7 @@ class ApplyLoop:
                     since = times.add(kind, since, count)
                 kind, count = request.kind, 0
             try:
-                response: Any = applier.apply(request, entry)  # another method after some requests
+                response: Any = applier.apply(request, entry)  # not cached: requests can rebind it
             except EtcdError as error:
                 since, count = times.add(kind, since, count, refused=1), 0
                 self._refused(entry, waiter, error)
@@ -204,7 +195,7 @@ class ApplyLoop:
             applied()
 
     def _refused(self, entry: Entry, waiter: Waiter | None, error: EtcdError) -> None:
-        """Note an entry that was refused, and so changed nothing, here and on every other member."""
+        """Advance past a rejected entry, which changes nothing on any member."""
         self.index, self.term = entry.index, entry.term
         if waiter is not None:
             self._deliver(waiter.fail, error.code, error.message)
@@ -219,7 +210,7 @@ class ApplyLoop:
             self._log.failure(_NOT_DELIVERED)
 
     def expire(self, now: float, error: EtcdError) -> None:
-        """Tell what waits for a slow entry that its time is up.  The entry is carried out all the same."""
+        """Time out the slow entry's waiter if its deadline has passed. The entry is still applied."""
         if self._slow is not None:
             waiter = self._slow.waiter
             if waiter is not None and self._slow.until <= now:
@@ -264,7 +255,7 @@ class ApplyLoop:
 
 
 def _decoded(entry: Entry) -> Request:
-    """Decode the request of an entry that is replayed, or from another member, or whose client gave up."""
+    """Decode the request in an entry; raise `ValueError` if this release does not support it."""
     try:
         return kinds.decode(entry.data)
     except (DecodeError, ValueError) as error:

@@ -1,4 +1,4 @@
-"""Makes the raft of a new member, or of a restarted one whose log and backend belong together."""
+"""Creation of a member's raft state machine, and checks that its WAL and backend match."""
 
 from __future__ import annotations
 
@@ -25,14 +25,9 @@ def new_raft(
     founders: Sequence[Member] = (),
 ) -> tuple[RawNode, MemoryStorage]:
     """
-    Make the raft of a founding member.  All founders' logs begin with the same changes, one for each founder.
+    Create the raft state machine of an initial member; by default the cluster's only member.
 
-    Args:
-        member: This one.
-        election_ticks: See `Config`.
-        pre_vote: See `Config`.
-        draw: See `Config`.
-        founders: All of them, this one included; only this one if not given.
+    Every initial member's log begins with the same membership changes, one per member.
     """
     storage = MemoryStorage()
     raft = _raft(member.id, storage, election_ticks, pre_vote, draw)
@@ -51,11 +46,11 @@ def restarted_raft(
     draw: Callable[[int], int],
 ) -> tuple[RawNode, MemoryStorage]:
     """
-    Make the raft of a restarted member, whose log was read from ``snapshot`` on; an empty one for all of it.
+    Restore the raft state machine from a WAL read from ``snapshot`` (empty for the whole WAL).
 
-    It goes on after the last entry that the backend has applied, with the membership of then: whether an
-    older change of membership was refused cannot be found out again.  Applied entries are committed, whether
-    or not the log says so: the commit index is not made durable for its own sake.
+    Raft resumes at the backend's last applied entry and membership, because replay cannot determine whether
+    an older membership change was rejected. Applied entries count as committed even if the WAL disagrees: a
+    change of the commit index alone is not fsynced.
     """
     storage = MemoryStorage()
     if snapshot.index:
@@ -88,28 +83,18 @@ def _raft(
 
 
 class AppliedMark:
-    """
-    The last entry that the backend has applied: the consistent index, its term and the configuration.
-
-    Args:
-        overlay: Where this is kept.
-    """
+    """The backend's consistent index, with the term and raft configuration at that entry."""
 
     def __init__(self, overlay: IOverlay) -> None:
         self._overlay = overlay
         self.read()
 
     def read(self) -> None:
-        """
-        Read it from the store.
-
-        Raises:
-            BackendError: It does not read back; the backend is damaged.
-        """
+        """Reload the consistent index, term and configuration; raise `BackendError` if they are corrupt."""
         self.index, self.term, self.conf_state = read_mark(self._overlay.get)
 
     def write(self, index: int, term: int, conf_state: ConfState) -> None:
-        """Put it into the open batch, just before that is sealed, if it has changed."""
+        """Write a changed consistent index to the open batch, just before the batch is sealed."""
         if index == self.index:
             return
         self.index, self.term, self.conf_state = index, term, conf_state
@@ -122,16 +107,10 @@ class AppliedMark:
 
 def read_mark(get: Callable[[bytes, bytes], bytes | None]) -> tuple[int, int, ConfState]:
     """
-    Read the last entry that a store has applied.
-
-    Args:
-        get: Looks up a key of a bucket in the store.
-
-    Returns:
-        The consistent index, its term, and the configuration.
+    Return a store's consistent index, term and raft configuration, read with ``get(bucket, key)``.
 
     Raises:
-        BackendError: It does not read back; the backend is damaged.
+        BackendError: The stored configuration is corrupt.
     """
     index = int.from_bytes(get(META, CONSISTENT_INDEX) or b"", "big")
     term = int.from_bytes(get(META, TERM) or b"", "big")
@@ -149,15 +128,9 @@ def _conf_state(data: bytes) -> ConfState:
 
 def check_log_covers(mark: AppliedMark, begin: int, entries: Sequence[Entry]) -> None:
     """
-    Refuse a log that does not go on where the backend ends: they do not belong together.
+    Raise `MemberError` unless the WAL covers the backend's last applied entry.
 
-    Args:
-        mark: The last entry that the backend has applied.
-        begin: The index of the snapshot that the log was read from; 0 for all of it.
-        entries: What follows.
-
-    Raises:
-        MemberError: The log ends before that entry, or begins after the next one.
+    ``begin`` is the index of the snapshot that precedes ``entries``, or 0.
     """
     last = entries[-1].index if entries else begin
     if mark.index > last:
@@ -174,13 +147,9 @@ def check_log_covers(mark: AppliedMark, begin: int, entries: Sequence[Entry]) ->
 
 def is_member(number: int, begin: Snapshot, entries: Sequence[Entry], index: int) -> bool:
     """
-    Whether a log has made ``number`` a member.  A joining member has a log before that log adds it.
+    Return whether the snapshot and the entries up to ``index`` make ``number`` a member.
 
-    Args:
-        number: The member's id.
-        begin: The snapshot that the log was read from; an empty one for all of it.
-        entries: What follows.
-        index: How far to look.
+    A joining member has a WAL before it receives the entry that adds it.
     """
     found = number in begin.conf_state.voters + begin.conf_state.learners
     for entry in entries:
@@ -193,15 +162,11 @@ def is_member(number: int, begin: Snapshot, entries: Sequence[Entry], index: int
 
 def check_identity(cluster: Cluster, member_id: int) -> None:
     """
-    Refuse the backend of another member, or of one that was removed.
-
-    Args:
-        cluster: The members by the backend.
-        member_id: The member whose log it is; the entries that the backend has applied made it a member.
+    Check that the backend's membership includes the member that owns the WAL.
 
     Raises:
         MemberRemovedError: The member was removed.
-        MemberError: The log's member is not among the backend's.
+        MemberError: The backend does not list the member.
     """
     if cluster.is_removed(member_id):
         raise MemberRemovedError
@@ -211,15 +176,9 @@ def check_identity(cluster: Cluster, member_id: int) -> None:
 
 def check_place(cluster: Cluster, member_id: int, advertised: Sequence[str]) -> None:
     """
-    Refuse the data of another member, which would then run twice, each with a vote of its own.
+    Raise `MemberError` if the advertised peer URLs belong to a member other than the data's owner.
 
-    Args:
-        cluster: The members by the backend.
-        member_id: The member whose data it is.
-        advertised: This member's peer URLs, by its flags; if there are none, nothing is checked.
-
-    Raises:
-        MemberError: The cluster has another member at these URLs.
+    Otherwise the owner could run, and vote, twice. Nothing is checked if ``advertised`` is empty.
     """
     ourselves = cluster.member(member_id)
     if ourselves is None or set(ourselves.peer_urls) & set(advertised):

@@ -1,9 +1,8 @@
 """
-Compares the members' stores, and raises an alarm for one that differs.
+Corruption detection by comparing the hashes of the members' stores.
 
-A hash covers all revisions up to one, and two hashes may be compared if the stores are compacted alike.  Each
-member that is not with the majority gets the alarm; without a majority nobody knows who is right, and the
-alarm is for member 0, which is none.
+Hashes are comparable if they have the same revision and compact revision. Each member that differs from the
+majority gets a CORRUPT alarm. Without a majority, the alarm is raised for member id 0.
 """
 
 from __future__ import annotations
@@ -27,26 +26,15 @@ from twistedetcd.server.coordination.peers import Peers, read_number
 from twistedetcd.server.slices import Hashes
 from twistedetcd.util.log_events import log_event
 
-ANSWER_SECONDS = 60.0  # to hash a gigabyte takes some
+ANSWER_SECONDS = 60.0  # hashing a gigabyte takes several seconds
 HASH_KV = "hash-kv"
-"""Asks a member for the hash of a revision, eight bytes; answered with a ``HashKVResponse``."""
+"""The peer RPC that takes a revision in eight bytes and returns a ``HashKVResponse``."""
 EVERYBODY = 0
-"""The id in an alarm that is about no member in particular."""
+"""The member id in an alarm when the corrupt member cannot be identified."""
 
 
 class CorruptionChecker:
-    """
-    One member's part in the comparison.
-
-    Args:
-        clock: For checks at intervals.
-        hashes: Hashes this member's store.
-        intake: Waits for this member to catch up.
-        peers: Asks the other members.
-        others: Returns their ids.
-        alarm: Raises an alarm of a kind for a member.
-        compacted_to: Returns the revision that the store was compacted to; below 1 if it was not.
-    """
+    """Compares this member's store hash with its peers', and serves their hash requests."""
 
     _log = Logger()
 
@@ -73,27 +61,21 @@ class CorruptionChecker:
         peers.answers[HASH_KV] = lambda body: Deferred.fromCoroutine(self._answer(read_number(body)))
 
     def every(self, interval_seconds: float, check: Callable[[], Coroutine[Any, Any, object]]) -> None:
-        """
-        Make one of the checks at intervals while this member leads.
-
-        Args:
-            interval_seconds: Between the end of a check and the next one.
-            check: `check`, for instance.
-        """
+        """Register a check for the leader to repeat, pausing ``interval_seconds`` between runs."""
         self._checks.append(_Repeated(self._clock, interval_seconds, check))
 
     def lead(self) -> None:
-        """Begin with the checks at intervals, since the member leads."""
+        """Start the periodic corruption checks; called on becoming leader."""
         for check in self._checks:
             check.start()
 
     def stop(self) -> None:
-        """Stop them: the member does not lead, or not any more."""
+        """Stop the periodic corruption checks."""
         for check in self._checks:
             check.stop()
 
     async def check_compacted(self) -> None:
-        """`check` what the last compaction has left; once, if all members could be compared."""
+        """Compare hashes at the compact revision, unless all members were already compared there."""
         revision = self._compacted_to()
         if revision > self._checked_to and await self.check(revision):
             self._checked_to = revision
@@ -122,10 +104,10 @@ class CorruptionChecker:
 
     async def check_own(self) -> None:
         """
-        Compare this member's store with the others' before it serves clients.
+        Run the initial corruption check, before serving clients.
 
         Raises:
-            MemberError: It differs from some, and there is no majority of members that it agrees with.
+            MemberError: This member's hash differs from a peer's and is not shared by a majority.
         """
         log_event(self._log.info, "starting initial corruption check", local_member_id=f"{self._id:x}")
         own, others = await self._hashes(0)
@@ -142,7 +124,7 @@ class CorruptionChecker:
         )
 
     async def _hashes(self, revision: int) -> tuple[KeyValueHash, Mapping[int, KeyValueHash]]:
-        """The hash of this member's store, and those of the others that can be compared with it."""
+        """Return this member's hash and the peers' hashes that have the same compact revision."""
         own: KeyValueHash = await self._hash(revision)
         connected = self._peers.connected()
         members = [member for member in self._others() if member in connected]
@@ -165,13 +147,7 @@ class CorruptionChecker:
 
 
 def differing(hashes: Mapping[int, int], members: int) -> list[int]:
-    """
-    Return who gets an alarm.
-
-    Args:
-        hashes: By member, of those that could be compared.
-        members: How many there are in all.
-    """
+    """Return the member ids that get a CORRUPT alarm, given hashes by member and the cluster size."""
     if len(set(hashes.values())) < 2:
         return []
     (most, count), *_ = Counter(hashes.values()).most_common(1)
@@ -189,12 +165,12 @@ def _parsed(answer: bytes) -> KeyValueHash:
 
 
 def _not_asked(failure: Failure) -> None:
-    """A member that is away, of an earlier release, or compacted beyond the revision, is left out."""
+    """Skip a peer that is unreachable, runs an older release, or has compacted the revision."""
     failure.trap(EtcdError)
 
 
 class _Repeated:
-    """Something done again and again, with a pause between."""
+    """Runs a corruption check repeatedly, with a pause between runs."""
 
     _log = Logger()
 
@@ -211,13 +187,12 @@ class _Repeated:
         self._wanted = self._busy = False
 
     def start(self) -> None:
-        """Begin with a pause."""
         self._wanted = True
         if self._timer is None and not self._busy:
             self._timer = self._clock.callLater(self._interval_seconds, self._begin)
 
     def stop(self) -> None:
-        """Do it no more; what is under way ends by itself."""
+        """Cancel future runs; a run in progress completes."""
         self._wanted = False
         if self._timer is not None:
             self._timer.cancel()

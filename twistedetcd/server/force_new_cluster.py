@@ -1,8 +1,8 @@
 """
-Making a cluster of one member's log when all others are lost (``--force-new-cluster``).
+Recovery from quorum loss with ``--force-new-cluster``.
 
-No quorum is left to commit anything, so the member appends the removal of all others to its log, and commits
-that by itself.  Every view of the membership then follows from the log, as always.
+The member appends the removal of all other members to its WAL and marks it committed, so that the membership
+still follows from the log.
 """
 
 from __future__ import annotations
@@ -20,34 +20,25 @@ def force_new_cluster(
     ourselves: Member, roster: Roster, applied: int, state: HardState, entries: Sequence[Entry]
 ) -> tuple[HardState, list[Entry]]:
     """
-    Return the log entries that make a member the only one.
+    Return the hard state and entries that make ``local_member`` the only member.
 
-    All of the log stays, for a commit index reaches the disk late, and clients may have been told of any
-    entry.  Only a removal of this member that is not known to be committed is given up, with all that follows
-    it: the first entry returned takes its place.
+    The caller must save them durably before creating raft. There are no entries if nothing has to change.
+    ``roster`` is the membership at index ``applied``.
 
-    Args:
-        ourselves: This member, as it is added if the log does not know it.
-        roster: The members as the backend has them.
-        applied: The last entry that the backend has applied.
-        state: The hard state saved last.
-        entries: What the log holds; those up to ``applied`` are passed over.
-
-    Returns:
-        A hard state and entries to save to the log, durably, before raft is made of it; no entries if this
-        is the only member already.
+    Existing entries are kept: the stored commit index lags, so any of them may have been acknowledged. Only
+    an uncommitted removal of this member is overwritten, along with the entries after it.
 
     Raises:
-        MemberError: The cluster has removed this member; it cannot come back.
-        ConfChangeError: The log holds a change that does not read back.
-        ValueError: The log holds a change without a member.
+        MemberError: This member's removal is committed.
+        ConfChangeError: A membership change in the WAL cannot be decoded.
+        ValueError: A membership change in the WAL has no member.
     """
     members, index = roster.copy(), applied
     rest = [entry for entry in entries if entry.index > applied]
     for entry in rest:
         if entry.type:
             change = decode_change(entry)
-            if isinstance(change, ConfChange):  # no member proposes another kind, or carries it out
+            if isinstance(change, ConfChange):  # other kinds are never proposed or applied
                 ours = change.type == ConfChangeType.REMOVE_NODE and change.node_id == ourselves.id
                 if ours and entry.index > state.commit:
                     break
@@ -58,15 +49,15 @@ def force_new_cluster(
     changes = _changes(ourselves, members)
     if not changes and (not rest or rest[-1].index == index):
         return state, []
-    term = state.term + 1  # an entry given up may have the last term, and no two may share index and term
-    # Without a change, an empty entry takes the place of what is given up.
+    term = state.term + 1  # new entries must not share index and term with overwritten ones
+    # Without a change, an empty entry overwrites the discarded ones.
     written = [encode_change(change) for change in changes] or [(EntryType.NORMAL, b"")]
     forced = [Entry(term, index + 1 + n, data, kind) for n, (kind, data) in enumerate(written)]
     return HardState(term, 0, forced[-1].index), forced
 
 
 def _changes(ourselves: Member, members: Roster) -> list[ConfChange]:
-    """This member becomes a voter first, for there must always be one; then the others are removed."""
+    """Return changes that make this member a voter (one must always exist), then remove the others."""
     changes = []
     known = members.member(ourselves.id)
     if known is None:

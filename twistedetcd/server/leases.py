@@ -1,11 +1,11 @@
 """
-The leader's part in leases: it counts their time, renews them, and revokes ended ones through the log.
+Lease renewal, checkpointing and expiry, which the leader performs for the cluster.
 
-Only a committed revoke ends a lease.  A client that is told that its lease was renewed can rely on it for the
-TTL from that moment on; one that is told that it is gone will not find its keys any more.
+Only a committed revoke removes a lease. After a successful renewal the lease lasts for its whole TTL; once it
+is reported missing, its keys are gone.
 
-A leader may have been deposed without knowing it.  So before it renews or revokes, a quorum confirms that it
-leads, in the same way and in the same message as for a read.  Other members ask the leader.
+A leader may have been deposed unknowingly, so it confirms its leadership through ReadIndex before renewing or
+revoking. Followers forward renewals to the leader.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ from twistedetcd.server.slices import Slices
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.work import begin
 
-LOOK_SECONDS = 0.5  # how often the leader looks for leases that ended
-DUE_MAX = 500  # taken in one look, so that no more than a thousand end in a second
-REVOKES_MAX = 16  # on their way through the log; a lease may have a thousand keys to be deleted in one turn
+LOOK_SECONDS = 0.5  # interval between checks for expired leases
+DUE_MAX = 500  # expired leases per check, so at most 1000 per second
+REVOKES_MAX = 16  # revokes in flight; each may delete a thousand keys in one turn
 CHECKPOINTS_MAX = 1000  # leases in one entry
-CHECKPOINT_ENTRIES_MAX = 5  # in one look
+CHECKPOINT_ENTRIES_MAX = 5  # per check
 APPLIED_SECONDS_MAX = 1.0  # how long a request waits for entries committed before it to be applied
 
 
@@ -63,32 +63,29 @@ class LeaseContext(NamedTuple):
 
 
 RENEW = "lease-renew"
-"""Asks the leader to renew a lease: its id in eight bytes; answered with its TTL in eight, 0 if gone."""
+"""The peer RPC that takes a lease id, renews the lease and returns its TTL (0 if gone); eight bytes each."""
 
 
 class Renewal(Protocol):
-    """Gets the outcome of `Leases.renew`: one of these is called, once."""
+    """Receives the outcome of `Leases.renew` through exactly one method call."""
 
     def renewed(self, ttl_seconds: int) -> None:
-        """The lease lasts for so long from now on; 0 if it is gone."""
+        """Receive the renewed lease's TTL, or 0 if the lease does not exist."""
 
     def fail(self, code: Code, message: str) -> None:
-        """The lease could not be renewed."""
+        """Receive the error that prevented the renewal."""
 
 
 class Leases:
     """
-    The leases of one member.
+    Renews leases and, on the leader, revokes the expired ones.
 
     Args:
-        clock: A monotonic one.
-        lessor: The leases themselves.
-        member: The member's other components.
-        extend_seconds: What a new leader adds to each lease: an election timeout.
-        retry_seconds: When a lease whose revoke got lost is revoked again.
+        extend_seconds: Time that a new leader adds to each lease: an election timeout.
+        retry_seconds: Delay before a lost revoke is proposed again.
 
     Attributes:
-        expired: How many leases this member has ended because their time was up.
+        expired: Number of expired leases that this member has revoked.
     """
 
     _log = Logger()
@@ -110,19 +107,19 @@ class Leases:
         self._retry_seconds = retry_seconds
         self._timer: IDelayedCall | None = None
         self._due: deque[int] = deque()
-        """Leases that ended, and are not being revoked yet; at most `DUE_MAX`."""
+        """Expired leases whose revoke is not yet proposed; at most `DUE_MAX`."""
         self._revoking = 0
         self.expired = 0
         self._proving = False
         self._waiting: deque[tuple[float, Callable[[], None], Callable[[EtcdError], None]]] = deque()
-        """Requests that wait for entries to be applied: the deadline, what to call then, and on a refusal."""
+        """Requests that wait for the apply loop: deadline, callback and error callback."""
         self._ending: dict[int, list[Renewal]] = {}
-        """Renewals of leases that ended, by lease: answered when the lease is revoked."""
+        """Renewals of expired leases, by lease id; each completes when the lease is revoked."""
 
-    # Its member's life.
+    # Lifecycle.
 
     def lead(self) -> None:
-        """Begin to count: the member leads, and has applied all that was acknowledged before."""
+        """Start expiring leases; called once a new leader has applied all earlier entries."""
         work = begin(self.lessor.promote(self._now(), self._extend_seconds))
         if work is not None:
             self._member.slices.run(work).addErrback(self._not_counted)
@@ -130,13 +127,13 @@ class Leases:
             self._timer = self._clock.callLater(LOOK_SECONDS, self._look)
 
     def follow(self) -> None:
-        """Stop counting: the member does not lead, or not any more."""
+        """Stop expiring leases, because this member is not the leader."""
         self.lessor.demote()
         self._stop_looking()
         self._fail_ending(NotPrimaryError())
 
     def stop(self, error: EtcdError) -> None:
-        """Fail all that waits, since the member stops."""
+        """Stop expiring leases and fail the pending requests, for shutdown."""
         self._stop_looking()
         self._fail_ending(error)
         waiting, self._waiting = self._waiting, deque()
@@ -160,7 +157,7 @@ class Leases:
             self._member.failed(failure)
 
     def applied(self) -> None:
-        """Go on with what waited for entries that are applied now."""
+        """Start the TTL of new leases, and resume requests that waited for entries to be applied."""
         if self.lessor.granted:
             self.lessor.count_granted(self._now())
         if self._ending:
@@ -171,7 +168,7 @@ class Leases:
             self._waiting.popleft()[1]()
 
     def sweep(self, now: float) -> None:
-        """Refuse requests that have waited too long."""
+        """Time out the requests that have waited too long for the apply loop."""
         while self._waiting and self._waiting[0][0] <= now:
             self._waiting.popleft()[2](AppliedTooSlowlyError())
 
@@ -179,21 +176,17 @@ class Leases:
 
     @property
     def here(self) -> bool:
-        """Whether this member can say how long leases last, as far as it knows."""
+        """Whether this member handles lease requests itself instead of forwarding them."""
         return self.lessor.primary or self._member.clustering.alone
 
     def when_applied(self, go_on: Callable[[], None], refuse: Callable[[EtcdError], None]) -> None:
         """
-        Call ``go_on`` once this primary has applied all that is committed here: at once, as a rule.
+        Call ``callback`` once leadership is confirmed and all committed entries are applied.
 
-        Unless this member is alone, a quorum confirms first that it leads.
-
-        Args:
-            go_on: Reads the lease, or renews it.
-            refuse: Called with the reason instead, when that takes too long.
+        On a timeout, ``refuse`` is called with the error instead.
 
         Raises:
-            NoLeaderError: This member does not lead.
+            NoLeaderError: This member is not the leader.
         """
         if not self.lessor.primary:
             raise NoLeaderError
@@ -205,12 +198,7 @@ class Leases:
             go_on()
 
     def _when_leading(self, go_on: Callable[[], None], refuse: Callable[[EtcdError], None]) -> None:
-        """
-        Call ``go_on`` once a quorum has confirmed that this member still leads.
-
-        Raises:
-            NoLeaderError: This member knows that it does not lead.
-        """
+        """Call ``callback`` once a quorum confirms leadership; raise `NoLeaderError` on a follower."""
         if not self.lessor.primary:
             raise NoLeaderError
         if self._member.clustering.alone:
@@ -219,7 +207,7 @@ class Leases:
             self._member.intake.read(when_confirmed, _Asker(refuse), go_on)
 
     def renew_at_once(self, lease_id: int) -> int | None:
-        """Renew a lease if nobody has to be asked; returns its TTL, or ``None`` if only `renew` can do it."""
+        """Renew a lease on the single-member fast path; return its TTL, or ``None`` if `renew` is needed."""
         member = self._member
         if self.lessor.primary and member.clustering.alone and not member.apply_loop.behind:
             return self.lessor.renew(lease_id, self._now())
@@ -227,10 +215,7 @@ class Leases:
 
     def renew(self, lease_id: int, renewal: Renewal) -> None:
         """
-        Renew a lease: it lasts for its TTL from now on.
-
-        Raises:
-            NoLeaderError: This member does not lead.
+        Renew a lease, through the leader if necessary; raise `NoLeaderError` on an unelected sole voter.
         """
         member = self._member
         ttl = self.renew_at_once(lease_id)
@@ -248,12 +233,7 @@ class Leases:
             asked.addCallback(_ttl).addCallbacks(renewal.renewed, _not_asked, errbackArgs=(renewal,))
 
     def answer_renewal(self, body: bytes) -> Deferred[bytes]:
-        """
-        Renew a lease for another member.
-
-        Raises:
-            NoLeaderError: This member does not lead.
-        """
+        """Handle a renewal forwarded by a peer; raise `NoLeaderError` unless this member is the leader."""
         answer = _RenewalOfOthers()
         if not self.lessor.primary:
             raise NoLeaderError
@@ -266,7 +246,7 @@ class Leases:
             _refuse(renewal, NotPrimaryError())
             return
         if lease_id == self._member.apply_loop.revoking:
-            self.renew(lease_id, renewal)  # since a moment ago: wait until it is gone
+            self.renew(lease_id, renewal)  # a revoke has just begun: wait for it
             return
         ttl = lessor.renew(lease_id, now)
         if ttl is not None:
@@ -274,7 +254,7 @@ class Leases:
         elif lessor.ended(lease_id, now):
             self._ending.setdefault(lease_id, []).append(renewal)
         else:
-            # The next leader must not count from an old checkpoint.  The lease may end before that is reset.
+            # Clear the checkpoint, or the next leader would use it. The lease may expire meanwhile.
             forget = LeaseCheckpointRequest(checkpoints=[LeaseCheckpoint(ID=lease_id)])
             try:
                 self._checkpoint(forget, _Then(lambda: self._renew(lease_id, renewal), renewal.fail))
@@ -283,10 +263,10 @@ class Leases:
 
     def time_to_live(self, lease_id: int) -> tuple[int, int] | None:
         """
-        Whole seconds that remain of a lease, and its TTL; ``None`` if there is no such lease.
+        Return a lease's remaining and granted TTL in seconds, or ``None`` if it does not exist.
 
         Raises:
-            LeaderChangedError: This member does not lead any more.
+            LeaderChangedError: This member is no longer the leader.
         """
         if not self.lessor.primary:
             raise LeaderChangedError
@@ -296,7 +276,7 @@ class Leases:
             return None
         return int(left), ttl
 
-    # Ending what is due.
+    # Expiry.
 
     def _look(self) -> None:
         self._timer = None
@@ -319,7 +299,7 @@ class Leases:
                 self._not_proven(error)
 
     def _proven(self) -> None:
-        """Revoke: a quorum has confirmed that this member still leads."""
+        """Revoke expired leases, now that a quorum has confirmed leadership."""
         self._proving = False
         if self.lessor.primary:
             self._revoke()
@@ -339,7 +319,7 @@ class Leases:
             try:
                 self._member.intake.propose_as_leader(kinds.LEASE_REVOKE, request, waiter)
             except EtcdError:
-                self._due.appendleft(lease_id)  # until the next look
+                self._due.appendleft(lease_id)  # retried at the next poll
                 return
             self._revoking += 1
 
@@ -379,7 +359,6 @@ class _Then:
         self.fail = failed
 
     def reply(self, message: bytes) -> None:
-        """See `Waiter`."""
         self._done()
 
 
@@ -392,10 +371,6 @@ def _signed(number: int) -> int:
 
 
 def _ttl(answer: bytes) -> int:
-    """
-    Raises:
-        BadAnswerError: The answer is no TTL.
-    """
     ttl = read_number(answer)
     if ttl >> 63:
         raise BadAnswerError
@@ -410,31 +385,27 @@ def _not_asked(failure: Failure, renewal: Renewal) -> None:
 
 
 class _RenewalOfOthers:
-    """Answers another member with the outcome of a renewal."""
+    """A `Renewal` that encodes its outcome as a peer RPC response."""
 
     def __init__(self) -> None:
         self.done: Deferred[bytes] = Deferred()
 
     def renewed(self, ttl_seconds: int) -> None:
-        """See `Renewal`."""
         self.done.callback(ttl_seconds.to_bytes(8, "big", signed=True))
 
     def fail(self, code: Code, message: str) -> None:
-        """See `Renewal`."""
         self.done.errback(EtcdError.told(code, message))
 
 
 class _Asker:
-    """The ``call`` of a read, made from a function that takes the refusal."""
+    """Adapts an error callback to the ``call`` argument of a linearizable read."""
 
     def __init__(self, refuse: Callable[[EtcdError], None]) -> None:
         self._refuse = refuse
 
     def fail(self, code: Code, message: str) -> None:
-        """It could not be confirmed that this member leads."""
         self._refuse(EtcdError.told(code, message))
 
 
 def _go_on(call: Any, go_on: Callable[[], None]) -> None:
-    """A read that only calls ``go_on``."""
     go_on()

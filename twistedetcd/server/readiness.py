@@ -1,4 +1,4 @@
-"""When a member may serve clients; until then its log says what is missing."""
+"""Tracks when a starting member can serve clients, and logs what it is waiting for."""
 
 from __future__ import annotations
 
@@ -10,19 +10,18 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 TELL_SECONDS = 10.0
-"""The pause before the first message; doubled each time, since a large store may take minutes to arrive."""
+"""Delay before the first warning. It doubles, because receiving a large snapshot can take minutes."""
 
 
 class Readiness:
     """
-    One start's.
+    Waits until a starting member can serve clients.
 
     Args:
-        clock: For the messages.
-        missing: Returns what the member lacks, a clause without a stop; empty once it may serve.
+        missing: Returns why the member is not ready, or an empty string.
 
     Attributes:
-        is_over: Whether it was reached, or the start has failed.
+        is_over: Whether startup has succeeded or failed.
     """
 
     _log = Logger()
@@ -36,19 +35,19 @@ class Readiness:
         self.is_over = False
 
     def wait(self) -> Deferred[None]:
-        """Begin; fires once clients can be served."""
+        """Return a Deferred that fires once clients can be served, and log warnings until then."""
         if not self.is_over:
             self._timer = self._clock.callLater(self._pause_seconds, self._tell)
         return self._reached
 
     def check(self) -> None:
-        """Look whether it is reached."""
+        """Fire the Deferred from `wait` if the member has become ready."""
         if not self.is_over and not self._missing():
             self._end()
             self._reached.callback(None)
 
     def fail(self, failure: Failure) -> None:
-        """End it, as the member stops."""
+        """Fail the Deferred from `wait`, because the member is stopping."""
         self._end()
         self._reached.errback(failure)
 

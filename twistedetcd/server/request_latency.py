@@ -1,4 +1,4 @@
-"""How long requests took: to be carried out, by kind and outcome, and from their coming to their answer."""
+"""Apply latency metrics and logging of slow requests."""
 
 from __future__ import annotations
 
@@ -15,25 +15,18 @@ from twistedetcd.util.request_summary import in_short
 from twistedetcd.util.statistics import Histogram, quick_times
 
 SLOW_SECONDS = 0.1
-"""An entry or a read that takes longer is told in the log, unless ``--warning-apply-duration`` says more."""
+"""The default of ``--warning-apply-duration``."""
 LATE_SECONDS = 0.3
-"""So is a request answered later than that after it came; see ``--warning-unary-request-duration``."""
+"""The default of ``--warning-unary-request-duration``."""
 
 
 class ApplyTimes:
     """
-    Histograms of seconds.
-
-    Entries of one kind that are carried out one after the other share their time: the clock is read once for
-    all of them.
-
-    Args:
-        now: The clock.
+    Records apply latency. Consecutive entries of one kind are averaged, to save clock reads.
 
     Attributes:
-        of: By the kind of request, and whether it succeeded.
-        slow: How many entries and reads took longer than `slow_seconds`.
-        slow_seconds: Those that take longer are told in the log.
+        of: Histograms in seconds, by request kind and success.
+        slow: Number of entries and reads that were logged for exceeding ``slow_seconds``.
     """
 
     _log = Logger()
@@ -48,17 +41,9 @@ class ApplyTimes:
         self, kind: str, since: float, succeeded: int, refused: int = 0, request: Asked | None = None
     ) -> float:
         """
-        Note how long entries took.
+        Record the latency of a run of entries that began at ``since``, and return the current time.
 
-        Args:
-            kind: Their kind.
-            since: When the first of them was begun.
-            succeeded: How many changed something, or could have.
-            refused: How many were refused.
-            request: What was asked for, if there is one entry.
-
-        Returns:
-            The time now.
+        ``request`` is the request of a single entry, to be logged if it was slow.
         """
         now = self.now()
         share = (now - since) / (succeeded + refused)
@@ -75,13 +60,7 @@ class ApplyTimes:
         return now
 
     def read(self, since: float, requests: Iterable[Message]) -> None:
-        """
-        Note that a read is done that took more than one turn.
-
-        Args:
-            since: When it was begun.
-            requests: What was asked for.
-        """
+        """Count and log a multi-turn read that began at ``since``, if it was slow."""
         took = self.now() - since
         try:
             if took > self.slow_seconds:
@@ -107,21 +86,15 @@ class ApplyTimes:
         return found
 
     def count(self, kind: str) -> int:
-        """How many entries of a kind succeeded."""
+        """Return the number of successfully applied entries of a kind."""
         return self.of[kind, True].count if (kind, True) in self.of else 0
 
 
 class SlowRequestLog:
     """
-    Tells in the log of requests that were answered late: all of a turn in one line.
+    Logs requests that took longer than ``late_seconds``, one line per batch.
 
-    When a request came is known from its deadline, so that one that is in time costs a comparison.
-
-    Args:
-        timeout_seconds: How long after its coming a request's deadline is.
-
-    Attributes:
-        late_seconds: Those answered later are told.
+    A request's arrival time is its deadline minus ``timeout_seconds``, so a fast one costs only a comparison.
     """
 
     _log = Logger()
@@ -131,17 +104,11 @@ class SlowRequestLog:
         self.late_seconds = late_seconds
 
     def since(self, now: float) -> float:
-        """A request is late if it is answered now, and its deadline is before this."""
+        """Return the cutoff: a request completed now is slow if its deadline is earlier."""
         return now + self._timeout_seconds - self.late_seconds
 
     def tell(self, now: float, requests: Iterable[tuple[float, Any]]) -> None:
-        """
-        Tell of the late ones among some requests.
-
-        Args:
-            now: When they are answered.
-            requests: The deadline of each, and what was asked for; what is no message is the member's own.
-        """
+        """Log the slow client requests among ``(deadline, request)`` pairs that complete at ``now``."""
         since = self.since(now)
         late = [one for one in requests if one[0] < since and isinstance(one[1], Asked)]
         try:

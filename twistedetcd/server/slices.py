@@ -1,4 +1,4 @@
-"""Slow work that mvcc offers in slices, driven between reactor turns."""
+"""Cooperative scheduling of long-running work, one slice per reactor turn."""
 
 from __future__ import annotations
 
@@ -16,21 +16,11 @@ from twistedetcd.interfaces import IKV, Work
 from twistedetcd.util.log_events import log_event, seconds
 from twistedetcd.util.statistics import Histogram
 
-HASHES_MAX = 16  # hashes under way, each with a reader of the engine, beyond which more are refused
+HASHES_MAX = 16  # concurrent hashes; each holds a backend read transaction
 
 
 class Slices:
-    """
-    Carries out slow work, one slice at a time and taking turns, with a pause between slices.
-
-    Args:
-        clock: Calls back after the pause.
-        pause_seconds: The pause; 0 for the next turn.
-        running_max: How many pieces of work take turns; others wait for one of them to end.
-
-    Attributes:
-        stopped: Whether nothing runs any more.
-    """
+    """Steps up to ``running_max`` generators round-robin, pausing between steps; others are queued."""
 
     def __init__(self, clock: IReactorTime, pause_seconds: float = 0.0, running_max: int = 4) -> None:
         self._clock = clock
@@ -42,16 +32,7 @@ class Slices:
         self.stopped = False
 
     def run(self, work: Work[Any]) -> Deferred[Any]:
-        """
-        Run ``work`` to its end.
-
-        Returns:
-            Fires with its result.  Cancel it to give the work up.
-
-        Raises:
-            StoppedError: `stop` came before the end.
-            Exception: What ``work`` raises.
-        """
+        """Run ``work`` and return a cancellable Deferred of its result; `stop` causes `StoppedError`."""
         if self.stopped:
             return fail(StoppedError())
         done: Deferred[Any] = Deferred(self._cancelled)
@@ -80,12 +61,11 @@ class Slices:
         self._schedule()
 
     def _ended(self) -> None:
-        """Let the work that has waited longest take the place of one that ended."""
+        """Start the oldest queued task in place of one that finished."""
         if self._waiting:
             self._running.append(self._waiting.popleft())
 
     def _cancelled(self, done: Deferred[Any]) -> None:
-        """Give up the work whose Deferred was cancelled."""
         for works in (self._running, self._waiting):
             for work, waits in list(works):
                 if waits is done:
@@ -98,12 +78,12 @@ class Slices:
             self._next = None
 
     def stop(self) -> None:
-        """Give up what is not finished, and take nothing more."""
+        """Abort unfinished work and reject new work."""
         self.stopped = True
         self.give_up(StoppedError())
 
     def give_up(self, error: EtcdError) -> None:
-        """Give up what is not finished; its Deferreds fail with ``error``."""
+        """Abort unfinished work, failing its Deferreds with ``error``."""
         if self._next is not None:
             self._next.cancel()
             self._next = None
@@ -117,17 +97,7 @@ class Slices:
 
 
 class Hashes:
-    """
-    Hashes a store, a few times at once.
-
-    Args:
-        slices: Runs the hashes.
-        store: The store.
-        now: The clock.
-
-    Attributes:
-        times: How long hashes took.
-    """
+    """Computes store hashes with bounded concurrency, and records their duration in ``times``."""
 
     def __init__(self, slices: Slices, store: IKV, now: Callable[[], float]) -> None:
         self._slices = slices
@@ -138,16 +108,13 @@ class Hashes:
 
     def hash(self, revision: int) -> Deferred[Any]:
         """
-        Hash the store up to a revision, in slices.
-
-        Returns:
-            Fires with a `twistedetcd.mvcc.hash.KeyValueHash`.
+        Hash the store up to a revision; fires with a `twistedetcd.mvcc.hash.KeyValueHash`.
 
         Raises:
             CompactedError: The revision was compacted.
-            FutureRevisionError: It is yet to come.
-            StoppedError: The member stops, now or before it is done.
-            TooManyRequestsError: `HASHES_MAX` hashes are under way.
+            FutureRevisionError: The revision does not exist yet.
+            StoppedError: The member is stopping.
+            TooManyRequestsError: `HASHES_MAX` hashes are in progress.
         """
         if self._slices.stopped:
             raise StoppedError
@@ -165,17 +132,12 @@ class Hashes:
 
 class CompactionQueue:
     """
-    Carries out accepted compactions one after the other.
-
-    Args:
-        slices: Runs them; once it is stopped, so is the queue.
-        failed: Called when one cannot be carried out; the member must stop.
-        now: The clock.
+    Runs compactions sequentially. An error is passed to ``failed``, which must stop the member.
 
     Attributes:
-        slice_milliseconds: How long the slices took.
-        milliseconds: How long whole compactions took, pauses included.
-        finished_at: When the last one was done; ``None`` if there was none since the start.
+        slice_milliseconds: Duration of each slice.
+        milliseconds: Duration of whole compactions, pauses included.
+        finished_at: When the last compaction finished; ``None`` if none has since startup.
     """
 
     _log = Logger()
@@ -199,7 +161,7 @@ class CompactionQueue:
             self._next()
 
     def _measured(self, revision: int, work: Work[None]) -> Work[None]:
-        """The same work, which notes how long it takes."""
+        """Run a compaction's work, recording and logging its duration."""
         began = at = self._now()
         for _ in work:
             self.slice_milliseconds.add((self._now() - at) * 1000)
@@ -213,12 +175,7 @@ class CompactionQueue:
         )
 
     def idle(self) -> Deferred[None]:
-        """
-        Fires when everything queued by now is done.
-
-        Raises:
-            StoppedError: It will not be done before the member's next start.
-        """
+        """Wait for the queued compactions; fails with `StoppedError` if the member stops first."""
         if self._stopped:
             return fail(StoppedError())
         if not self._running:
@@ -232,11 +189,7 @@ class CompactionQueue:
         self._slices.stop()
 
     def give_up(self) -> None:
-        """
-        Forget all compactions: the store is replaced by one that knows what is left to compact.
-
-        What waits in `idle` is told that they are done, since nothing of them is left to do.
-        """
+        """Drop all compactions because a snapshot replaces the store; callers of `idle` see success."""
         self._queue.clear()
         self._slices.give_up(_ObsoleteError())
 
@@ -262,4 +215,4 @@ class CompactionQueue:
 
 
 class _ObsoleteError(EtcdError):
-    """The work was given up because it is not needed any more."""
+    """A compaction was aborted because a snapshot replaced the store."""

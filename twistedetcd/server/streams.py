@@ -1,4 +1,4 @@
-"""Streaming calls, which last until the client ends them, or the member does."""
+"""Registry of open streaming RPCs, so that the member can close them."""
 
 from __future__ import annotations
 
@@ -9,21 +9,14 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from twistedetcd.errors import EtcdError, NoLeaderError
 
-LEADERLESS_CHECKS = 3  # consecutive ones that find no leader, before streams that want one are ended
+LEADERLESS_CHECKS = 3  # consecutive checks without a leader before require-leader streams are closed
 
 End = Callable[[EtcdError], Any]
-"""Ends a stream, for a reason that its client is told."""
+"""Closes a stream, sending the error to its client."""
 
 
 class Streams:
-    """
-    The streams of one member.
-
-    Args:
-        clock: For checking at intervals that there is a leader.
-        has_leader: Whether a leader is known.
-        check_seconds: How often to look: the election timeout.
-    """
+    """Tracks open streams, and closes them at shutdown or when a required leader is missing."""
 
     def __init__(self, clock: IReactorTime, has_leader: Callable[[], bool], check_seconds: float) -> None:
         self._clock = clock
@@ -35,14 +28,7 @@ class Streams:
         self._check: IDelayedCall | None = None
 
     def add(self, end: End, kind: str, needs_leader: bool) -> None:
-        """
-        Add a stream that has begun.
-
-        Args:
-            end: Called if the member ends it; `remove` follows.
-            kind: What it is counted under.
-            needs_leader: Whether to end it when there is no leader for long.
-        """
+        """Register a stream by its close function; with ``needs_leader``, a lost leader closes it."""
         self._streams[end] = kind
         if needs_leader:
             self._need_leader[end] = None
@@ -51,7 +37,7 @@ class Streams:
                 self._check = self._clock.callLater(self._check_seconds, self._look)
 
     def remove(self, end: End) -> None:
-        """Remove a stream that is over; no error if it was removed already."""
+        """Unregister a stream, if it is registered."""
         self._streams.pop(end, None)
         self._need_leader.pop(end, None)
         if not self._need_leader and self._check is not None:
@@ -59,7 +45,7 @@ class Streams:
             self._check = None
 
     def count(self, kind: str) -> int:
-        """How many there are of a kind."""
+        """Return the number of open streams of a kind."""
         return list(self._streams.values()).count(kind)
 
     def _look(self) -> None:
@@ -70,7 +56,7 @@ class Streams:
                 self._end(end, NoLeaderError())
 
     def end_all(self, error: EtcdError) -> None:
-        """End every stream."""
+        """Close every stream with ``error``."""
         for end in list(self._streams):
             self._end(end, error)
 

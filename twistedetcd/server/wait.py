@@ -11,43 +11,32 @@ from twistedetcd.errors import Code, EtcdError
 
 
 class Waiter(Protocol):
-    """Gets the outcome of a request: one of these is called, once."""
+    """Receives the outcome of a request through exactly one method call."""
 
     def reply(self, message: bytes) -> None:
-        """The request was carried out; ``message`` is the encoded response."""
+        """Receive the encoded response to a successful request."""
 
     def fail(self, code: Code, message: str) -> None:
-        """The request was refused."""
+        """Receive the status code and message of a failed request."""
 
 
 class Reply:
-    """
-    A waiter for whoever awaits.
-
-    Attributes:
-        done: Fires with the encoded response, or with the refusal, an `EtcdError`.
-    """
+    """A `Waiter` whose Deferred ``done`` fires with the encoded response or fails with `EtcdError`."""
 
     def __init__(self) -> None:
         self.done: Deferred[bytes] = Deferred()
 
     def reply(self, message: bytes) -> None:
-        """See `Waiter`."""
+        """Fire ``done`` with the encoded response."""
         self.done.callback(message)
 
     def fail(self, code: Code, message: str) -> None:
-        """See `Waiter`."""
+        """Fail ``done`` with the corresponding `EtcdError`."""
         self.done.errback(EtcdError.told(code, message))
 
 
 class Callback:
-    """
-    A waiter that passes a successful reply on.
-
-    Args:
-        waiter: Hears of a failure.
-        on_reply: Called with the encoded response instead.
-    """
+    """A `Waiter` that passes a response to ``on_reply`` and a failure to another waiter."""
 
     def __init__(self, waiter: Waiter, on_reply: Callable[[bytes], None]) -> None:
         self.reply = on_reply

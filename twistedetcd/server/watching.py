@@ -1,4 +1,4 @@
-"""Drives what watches have left to deliver, between reactor turns."""
+"""Background delivery of pending watch events."""
 
 from __future__ import annotations
 
@@ -13,14 +13,7 @@ from twistedetcd.server.slices import Slices
 
 
 class WatchDriver:
-    """
-    Does the work of watches, one slice a turn, as long as there is some.
-
-    Args:
-        clock: Calls back in the next turn.
-        watches: The watches.
-        failed: Called when the history cannot be read; the member must stop.
-    """
+    """Delivers watch events, one slice per reactor turn; calls ``failed`` if the history is unreadable."""
 
     def __init__(self, clock: IReactorTime, watches: Watches, failed: Callable[[Failure], None]) -> None:
         self._slices = Slices(clock)
@@ -30,7 +23,7 @@ class WatchDriver:
         watches.wake = self.wake
 
     def wake(self) -> None:
-        """Begin, since there is work; no effect while it is under way."""
+        """Start delivering pending events, unless delivery is in progress."""
         if not self._working:
             self._working = True
             self._slices.run(self._watches.work()).addCallbacks(self._done, self._broke_off)
@@ -43,5 +36,5 @@ class WatchDriver:
             self._failed(failure)
 
     def stop(self) -> None:
-        """Give up what is not delivered; clients ask for it again, elsewhere or later."""
+        """Stop delivering events; clients request the rest when they reconnect."""
         self._slices.stop()

@@ -1,13 +1,7 @@
 """
-startup: what happens before a member serves.
+Member startup: cluster bootstrap and discovery, plugin selection, recovery from disk, and wiring.
 
-``founding`` makes a new member part of a cluster, ``advertising`` finds its address if it was told none,
-``discovery`` finds the founders by DNS, ``registry`` by a token, and ``joining`` asks the running members;
-``disk`` opens what this member has stored, with the engine that ``engines`` finds; ``assembly`` puts the
-member together; ``steady`` is the clock that it runs on; ``clientports`` are those where it serves, and
-``freeports`` finds one for port 0.
-
-Yours to change: how a refusal is worded.
-With care: the order in which things are opened, and what happens before `EtcdServer.start`.
-Never: a guess about what is missing on a disk.
+``disk`` opens the data directory with the plugins from ``wal_selection`` and ``backend_selection``, and
+``assembly`` builds the member. The order in which resources are opened matters, and missing data is an error:
+startup never guesses at it.
 """

@@ -1,4 +1,4 @@
-"""The applier links that a member was told to have, and those that its cluster agreed on."""
+"""Loading of applier plugins, both locally configured and agreed by the cluster."""
 
 from __future__ import annotations
 
@@ -19,16 +19,13 @@ from twistedetcd.raft.types import Entry
 
 class ApplierPlugins:
     """
-    See `twistedetcd.interfaces.IApplierFactory`.
-
-    Args:
-        spec: As ``--applier``.
+    The applier plugins selected by ``--applier``.
 
     Attributes:
-        wanted: Those of them that change results; the members have to agree on them.
+        wanted: The plugins that change results, on which all members must agree.
 
     Raises:
-        ConfigError: There is no plugin of that name, or no such option, or the value is not allowed.
+        ConfigError: A plugin name, option or value is invalid.
     """
 
     def __init__(self, spec: str) -> None:
@@ -41,13 +38,10 @@ class ApplierPlugins:
 
     def before_store(self, agreed: str) -> Sequence[Link]:
         """
-        Return the links of the chain, the outermost first.
-
-        Args:
-            agreed: What the members agreed on, as ``wanted``.
+        Return the local plugins' appliers and then the ``agreed`` ones, outermost first.
 
         Raises:
-            MemberError: One of those is not installed here.
+            MemberError: An agreed plugin is not installed.
         """
         try:
             return [*self._own, *(_link(*chosen("--applier", word)) for word in agreed.split())]
@@ -64,13 +58,7 @@ def _link(factory: Any, options: dict[str, Any]) -> Link:
 
 @implementer(IApplier)
 class _PluginApplier:
-    """
-    Adapter around a plugin's applier: passes requests as protobuf messages, and names the plugin on failure.
-
-    Args:
-        name: The plugin's name.
-        applier: The plugin's applier.
-    """
+    """Wraps a plugin's applier: passes requests as protobuf messages, and names the plugin on failure."""
 
     _log = Logger()
 

@@ -80,29 +80,26 @@ from twistedetcd.startup.applier_plugins import ApplierPlugins
 from twistedetcd.startup.disk import Disk
 from twistedetcd.startup.host import Host
 
-FIRST_IDS = 1 << 47  # the first id after a start is below this: half of the range is left to count up in
-GRPC_OVERHEAD_BYTES = 512 * 1024  # what a request message may be larger than an entry
+FIRST_IDS = 1 << 47  # bound on the first request id, leaving half of the range for counting up
+GRPC_OVERHEAD_BYTES = 512 * 1024  # how much larger than an entry a gRPC request may be
 DEFAULT_QUOTA_BYTES = 2 * 1024**3
 
 
 class Assembly:
     """
-    One member, complete and not started yet.
+    A fully wired member that has not been started.
 
     Args:
-        config: The member's.
-        host: What it runs on.
-        closers: Gets the functions that close it, to be called in reverse order, also when this raises.
+        closers: Receives cleanup functions. Call them in reverse order, even if the constructor raises.
 
     Attributes:
-        member: The member.
-        turn: The end of its reactor turns.
-        methods: Its gRPC methods, by path.
-        has_links: Whether there is something around each call.
+        turn: Schedules work for the end of a reactor turn.
+        methods: The gRPC methods, by path.
+        has_links: Whether any call interceptor is installed.
 
     Raises:
-        MemberError: It cannot be put together from what is on the disk.
-        OSError: The disk refused.
+        MemberError: The data directory is unusable.
+        OSError: Disk I/O failed.
     """
 
     _log = Logger()
@@ -403,11 +400,7 @@ class Assembly:
         )
 
     def _quota(self) -> Quota:
-        """
-        The quota of the store.
-
-        An earlier release knew none.  So a store that it has let grow beyond the default one goes on.
-        """
+        """Build the quota. The default is waived for a larger store, as the first release had no quota."""
         config, pending = self._config, self.disk.pending
         stated = config.quota_backend_bytes or DEFAULT_QUOTA_BYTES
         bytes_max: int | None = stated if stated > 0 else None
@@ -448,7 +441,7 @@ class Assembly:
         )
 
     def _batch_limit(self) -> int:
-        """The flag's, or the engine's if that is lower."""
+        """Return the lower of ``--backend-batch-limit`` and the backend's own limit."""
         limit, bounded = self._config.backend_batch_limit, IBoundedBatches(self.disk.backend, None)
         return limit if bounded is None else min(limit, int(bounded.batch_operations_max))
 
@@ -459,7 +452,7 @@ class Assembly:
         return SignedTokens(self.member, signed, self._host.wall)
 
     def _call_links(self, identity: Identity) -> list[ICallLink]:
-        """The links around each call, the outermost first: the audit log also sees what the others refuse."""
+        """Return the call interceptors, outermost first, so that rate-limited calls are audited too."""
         host, per_second = self._host, self._config.user_requests_per_second
         links = [make(self.member, identity) for make in host.call_links]
         if host.audit is not None:
@@ -471,7 +464,7 @@ class Assembly:
         return links
 
     def _links(self, quota: Quota) -> list[Link]:
-        """The links before the store, the outermost first; see `twistedetcd.apply.chain`."""
+        """Return the appliers that wrap the store's, outermost first."""
         disk = self.disk
         links: list[Link] = []
         if disk.alarms.is_active(CORRUPT):
@@ -485,7 +478,7 @@ class Assembly:
         return [*links, *self._appliers.before_store(disk.cluster.appliers)]
 
     def _differs(self, failure: Failure) -> None:
-        """Stop the member, whose store differs from the others'."""
+        """Stop the member if the initial corruption check failed."""
         if failure.check(MemberError):
             self.member.failed(failure)
             raise StoppedError
@@ -514,23 +507,23 @@ class _RaftPeers:
 
 
 def _entry_bytes(wal: IWAL) -> Callable[[], int]:
-    """How much a log has had since its start; 0 from one that does not count."""
+    """Return a getter for the WAL's count of entry bytes, which is 0 if the WAL has no counter."""
     bounded = IBoundedWAL(wal, None)
     return lambda: 0 if bounded is None else int(bounded.entry_bytes)
 
 
 def _membership(cluster: Cluster) -> bytes:
-    """The membership as etcd puts it into a snapshot; members of 3.5 read it."""
+    """Encode the membership in etcd's snapshot format, which etcd 3.5 reads."""
     return encode_membership(cluster.members, cluster.removed, cluster.version)
 
 
 def _stored_membership(view: IReadTransaction) -> bytes:
-    """The same for the membership in a view of the engine, which may be an older one."""
+    """Encode the membership stored in a read transaction, which may not be the latest."""
     cluster = Cluster(cast(IOverlay, view))  # only read
     cluster.restore()
     return _membership(cluster)
 
 
 def request_timeout_seconds(config: Config) -> float:
-    """How long a request may wait."""
+    """Return the server-side request timeout: five seconds plus two election timeouts."""
     return 5.0 + 2 * config.election_timeout_ms / 1000

@@ -1,12 +1,9 @@
 """
-Opens the storage engine that a member was told to use, or that its data directory is of.
+Selection, opening and replacement of a member's backend.
 
-An engine has its files beside the raft snapshots, in ``member/snap``, until it is defragmented: then it moves
-into a directory of its own, ``member/snap/store-1`` and so on.  A file, `MARK`, names the engine and that
-directory.
-
-With care: what is removed, and when.  A store goes only once another one has taken its place for good, or
-once the member has found that the other one fits its log.
+A backend starts in ``member/snap``. Defragmentation moves it to ``member/snap/store-1`` and so on; the `MARK`
+file names the plugin and that subdirectory. A store is removed only once its replacement is durable, or the
+active store is known to match the WAL.
 """
 
 from __future__ import annotations
@@ -44,7 +41,7 @@ _PLACE = re.compile(r"store-([1-9][0-9]*)")
 
 
 class Used(NamedTuple):
-    """The engine of a store: its name, and the directory where it is, empty for that of the mark."""
+    """A store's backend name and subdirectory, which is empty for ``member/snap`` itself."""
 
     name: str
     place: str = ""
@@ -52,17 +49,16 @@ class Used(NamedTuple):
 
 def open_backend(spec: str, directory: str, free_bytes_max: int = 0) -> IBackend:
     """
-    Find a storage engine among the plugins and open it.
+    Open a backend plugin's store in ``directory``.
 
     Args:
-        spec: Its name, and perhaps a colon and options: ``lmdb:map-bytes=4294967296``.
-        directory: Where it keeps its files.
-        free_bytes_max: With so many free bytes, or more, the store is defragmented first; 0 for never.
+        spec: The plugin name and any options, as in ``lmdb:map-bytes=4294967296``.
+        free_bytes_max: Defragment first if at least this many bytes are free; 0 disables that.
 
     Raises:
-        ConfigError: There is no plugin of that name, or no such option, or the value is not allowed.
-        MemberError: The directory has the store of another engine, or lacks the one that `MARK` names.
-        BackendError: The engine cannot be opened.
+        ConfigError: The plugin name, an option or a value is invalid.
+        MemberError: The store belongs to another backend, or the one that `MARK` names is missing.
+        BackendError: The backend cannot be opened.
     """
     factory, options = chosen("--backend", spec)
     used = engine_of(directory)
@@ -176,7 +172,7 @@ def _store_path(directory: str, used: Used) -> str:
 
 
 def _check_new(directory: str) -> None:
-    """Refuse to begin a new store where `MARK` is lost: the next start would remove the one that it named."""
+    """Refuse to create a store if `MARK` was lost, because the existing store would then be removed."""
     for name in os.listdir(directory):
         if _PLACE.fullmatch(name):
             raise MemberError(
@@ -186,7 +182,7 @@ def _check_new(directory: str) -> None:
 
 
 def defragmented(backend: IBackend, replacement: Replacement) -> IBackend:
-    """Copy a store that is not in use into a new engine, and return that; blocks until it is done."""
+    """Copy an idle store into a new backend and return that backend. Blocks."""
     copy = replacement.open()
     try:
         view = backend.read()
@@ -213,7 +209,7 @@ def defragmented(backend: IBackend, replacement: Replacement) -> IBackend:
 
 @contextmanager
 def _to_the_end() -> Iterator[None]:
-    """Ignore Ctrl-C, which the main thread alone hears of: half of what is done in here would harm."""
+    """Ignore SIGINT during a critical section; only the main thread needs this."""
     if current_thread() is not main_thread():
         yield
         return
@@ -226,10 +222,10 @@ def _to_the_end() -> Iterator[None]:
 
 def engine_of(directory: str) -> Used | None:
     """
-    Return the engine whose store is in a directory; ``None`` if there is none.
+    Return the backend name and location of a directory's active store, or ``None``.
 
-    The first release knows no mark, and has its store in the directory itself, by LMDB.  If a member went
-    back to it, that store is ahead of the marked one.
+    The first release ignores `MARK` and keeps an LMDB store in the directory itself. After a rollback to that
+    release, its store is ahead of the marked one and takes precedence.
     """
     marked, first = _marked(directory), Used("lmdb")
     if (
@@ -253,7 +249,7 @@ def _marked(directory: str) -> Used | None:
 
 
 def _applied(directory: str, used: Used) -> int:
-    """The last entry that a store has applied; 0 if it is not there."""
+    """Return a store's consistent index, or 0 if the store is missing."""
     path = os.path.join(directory, used.place)
     if not os.path.isdir(path):
         return 0
@@ -264,26 +260,20 @@ def _applied(directory: str, used: Used) -> int:
 
 def remove_others(directory: str) -> None:
     """
-    Remove the stores that are not in use; to be called when the one in use is open, and known to fit the log.
+    Remove inactive stores. Call only once the active store is open and known to match the WAL.
 
     Raises:
-        OSError: It is not certain that the next start finds the one in use.
+        OSError: The `MARK` file could not be made durable.
     """
     used = _marked(directory)
     others = [] if used is None else _others(directory, used.place)
     if others:
-        _mark(directory, used)  # again, since a sync may have failed after the last time
+        _mark(directory, used)  # rewritten because its last fsync may have failed
         _remove_all(others)
 
 
 class Replacement:
-    """
-    A new, empty engine for a member, of the same kind and with the same options as the one that it has.
-
-    Args:
-        spec: As for `open_backend`.
-        directory: Likewise.
-    """
+    """A new, empty backend that will replace the active one; the arguments are as for `open_backend`."""
 
     def __init__(self, spec: str, directory: str) -> None:
         self._factory, self._options = chosen("--backend", spec)
@@ -295,28 +285,22 @@ class Replacement:
         self._is_in_doubt = False
 
     def open(self) -> IBackend:
-        """
-        Open it.
-
-        Raises:
-            BackendError: The engine cannot be opened.
-            OSError: The disk refused.
-        """
+        """Create and open the new backend; raise `BackendError` or `OSError` on failure."""
         path = os.path.join(self._directory, self._place)
-        shutil.rmtree(path, ignore_errors=True)  # of a defragmentation that was broken off
+        shutil.rmtree(path, ignore_errors=True)  # left by an interrupted defragmentation
         os.mkdir(path, 0o700)
         return _open(self._factory, path, self._options)
 
     def put_in_place(self) -> None:
         """
-        Have the next start find it: its content is that of the old one.
+        Make the new backend, which must be a complete copy, the one that a restart opens.
 
         Raises:
-            OSError: The disk refused; the next start finds the old one.
-            StoreInDoubtError: It refused that, too.
+            OSError: The switch failed and was rolled back.
+            StoreInDoubtError: The rollback failed too.
         """
         if not self._is_durable:
-            return  # nothing of it is found by any start
+            return  # a non-durable backend does not survive a restart
         try:
             _mark(self._directory, Used(self._factory.name, self._place))
         except BaseException as error:
@@ -328,16 +312,16 @@ class Replacement:
             raise
 
     def remove_old(self) -> None:
-        """Remove the files of the one before, which is closed."""
+        """Remove the files of the old backend, which must be closed."""
         if not self._is_durable:
-            self.discard()  # it has made no files
+            self.discard()  # only an empty directory exists
         elif self._old is not None and self._old.place:
             _remove_all([os.path.join(self._directory, self._old.place)])
         else:
             _remove_all(_beside(self._directory, self._place))
 
     def discard(self) -> None:
-        """Remove its files, unless a start may look for them."""
+        """Remove the new backend's files, unless a restart might open them."""
         if not self._is_in_doubt:
             shutil.rmtree(os.path.join(self._directory, self._place), ignore_errors=True)
 
@@ -347,13 +331,13 @@ def _open(factory: Any, path: str, options: dict[str, Any]) -> IBackend:
 
 
 def _others(directory: str, place: str) -> list[str]:
-    """The paths of what other engines than that in ``place`` have left; not what no engine has made."""
+    """Return the paths of all stores except the one in ``place``, ignoring unrelated files."""
     places = [name for name in sorted(os.listdir(directory)) if _PLACE.fullmatch(name) and name != place]
     return [os.path.join(directory, name) for name in places] + (_beside(directory, place) if place else [])
 
 
 def _beside(directory: str, place: str) -> list[str]:
-    """The files of an engine beside the snapshots: of the kind in ``place``, or of one that names them."""
+    """Return the backend files directly in ``directory``: named as in ``place``, or listed by a plugin."""
     names = set(os.listdir(os.path.join(directory, place)))
     for factory in found(IBackendFactory).values():
         names.update(getattr(factory, "files", ()))
@@ -409,7 +393,7 @@ def _is_last_reference(descriptor: int) -> bool:
 
 
 def _mark(directory: str, used: Used | None) -> None:
-    """Have the next start find an engine, or none; this is durable when it returns."""
+    """Durably write the `MARK` file, or remove it if ``used`` is ``None``."""
     path = os.path.join(directory, MARK)
     if used is None:
         if os.path.exists(path):

@@ -1,13 +1,9 @@
 """
-Opens everything that a member keeps on its disk, and checks that it belongs together.
+Opens a member's WAL, snapshots and backend, and checks that they are consistent.
 
-A start finds some of: a log, snapshots, a backend.  The newest snapshot that the log vouches for says where
-the log is read from; the backend must have applied at least that, and at most what the log holds.  Whatever
-else there is, is passed over (a snapshot without its record), set aside (a damaged one), or refused.
-
-Yours to change: how a refusal is worded.
-With care: the order in which things are opened: the log's lock keeps others away from all the rest.
-Never: a guess about what is missing.
+The WAL is opened first, because its lock protects the other files. It is read from the newest snapshot that
+it records; the backend's applied index must lie between that snapshot and the WAL's end. Unrecorded snapshots
+are skipped and corrupt ones are set aside. Any other inconsistency is an error.
 """
 
 from __future__ import annotations
@@ -72,36 +68,24 @@ _log = Logger()
 
 class Disk:
     """
-    What a member has on its disk, opened: log, snapshots, backend, and the stores that live in the backend.
+    A member's open data directory: WAL, snapshots, backend, and the state loaded from them.
 
     Args:
-        config: The member's.
-        files: The file system that log and snapshots are on.
-        open_backend: Opens the engine in an existing directory.
-        log_options: Returns how to keep the log, given an existing directory on its disk.
-        closers: Gets the functions that close it all, to be called in reverse order, also when this raises.
-        joined: The member's place in the cluster that it joins; needed if `must_join`.
+        log_options: Returns the WAL options, given an existing directory on the WAL's disk.
+        closers: Receives cleanup functions. Call them in reverse order, even if the constructor raises.
+        joined: The cluster being joined; required if `must_join`.
 
     Attributes:
-        founder: This member as its configuration describes it, if it is new.
-        identity: The ids of this member and of its cluster.
-        snapshots: The snapshots.
-        snapshot: The snapshot that the log was read from; an empty one for all of the log.
-        images: Whole stores that come from other members.
-        backend: The engine.
-        pending: The overlay over it.
-        store: The keys.
-        lessor: The leases, and which keys they have.
-        cluster: The members.
-        auth: The users and roles.
-        alarms: The alarms.
-        mark: The last entry that the backend has applied.
+        founder: This member as its configuration describes it.
+        identity: The member and cluster ids.
+        snapshot: The snapshot that the WAL was read from; empty if all of it was read.
+        images: Database snapshots received from peers.
+        mark: The backend's consistent index.
 
     Raises:
-        MemberError: It cannot be opened, or its parts do not belong together, or it cannot found the cluster
-            that it should; the text is one sentence.
-        MemberRemovedError: It was removed from its cluster.
-        OSError: The disk refused.
+        MemberError: The data is unreadable or inconsistent, or the cluster cannot be bootstrapped.
+        MemberRemovedError: The member was removed from its cluster.
+        OSError: Disk I/O failed.
     """
 
     def __init__(
@@ -138,7 +122,7 @@ class Disk:
         self.founder = entrance.ourselves if entrance is not None else _described(config)
         self.snapshots = SnapshotFiles(files, self._snap_dir, sync=not config.unsafe_no_fsync)
         self.snapshot = Snapshot()
-        # The log is opened first and closed last: its lock keeps others away from the backend, too.
+        # The WAL is opened first and closed last: its lock also protects the backend.
         self._recovered: Recovered | None = None
         self._wal: IWAL | None = None
         closers.append(self._close_log)
@@ -157,12 +141,12 @@ class Disk:
 
     @property
     def backend_directory(self) -> str:
-        """Where the engine is."""
+        """The directory that contains the backend's files."""
         return self._snap_dir
 
     @property
     def wal(self) -> IWAL:
-        """The log, ready to save."""
+        """The WAL, open for writing."""
         assert self._wal is not None, "not opened"
         return self._wal
 
@@ -179,12 +163,7 @@ class Disk:
             self._wal.close()
 
     def _open_log(self, applied: Callable[[], int]) -> Recovered:
-        """
-        Read the log from the newest snapshot on that it vouches for, or all of it.
-
-        Args:
-            applied: Returns the last entry that the backend has applied; called once the log is locked.
-        """
+        """Read the WAL from its newest recorded snapshot, calling ``applied`` once the lock is held."""
         applied_index: int | None = None
         vouched: set[tuple[int, int]] | None = None
         for snapshot in chain(self.snapshots.load(), (Snapshot(),)):
@@ -198,9 +177,9 @@ class Disk:
             except WALSnapshotError as error:
                 if not snapshot.index:
                     raise MemberError(f"no snapshot in {self._snap_dir} is of use, and: {error}") from error
-                # As after a stop between a snapshot and its record; nothing is lost, since the log goes on.
+                # Expected after a crash between a snapshot and its record; the WAL has all entries.
                 _log.info("Passed over the snapshot at {index}: {error}", index=snapshot.index, error=error)
-                # Nearly always the newest snapshot is the right one.  If not, list the log's own, once.
+                # The newest snapshot nearly always matches, so scan the WAL's records only now.
                 if vouched is None:
                     vouched = self._log.factory.snapshots(self._files, self._wal_dir)
                 continue
@@ -218,7 +197,7 @@ class Disk:
         self._wal = self._log.create(encode_metadata(self.identity), self._options)
 
     def _check_whole(self, recovered: Recovered) -> None:
-        """Check that log and backend are of one member, which may go on."""
+        """Check that the WAL and backend belong to the same member, and that it was not removed."""
         check_log_covers(self.mark, self.snapshot.index, recovered.entries)
         number = self.identity.node_id
         try:
@@ -229,12 +208,12 @@ class Disk:
         if known or self.cluster.is_removed(number):
             check_identity(self.cluster, number)
         advertised = self._config.initial_advertise_peer_urls
-        # The default URL says nothing about the place; and a forced new cluster has no other members.
+        # The default URL identifies no member, and a forced new cluster has no other members.
         if advertised != (PEER_URL,) and not self._config.force_new_cluster:
             check_place(self.cluster, number, advertised)
 
     def _force_new_cluster(self, recovered: Recovered) -> None:
-        """Remove all other members by entries in the log, before raft is made from it."""
+        """Append the removal of all other members to the WAL, before raft is created."""
         ourselves = _described(self._config)._replace(id=self.identity.node_id)
         try:
             state, entries = force_new_cluster(
@@ -244,7 +223,7 @@ class Disk:
             raise self._contradiction(error) from error
         if not entries:
             return
-        # It must be on the disk when this returns, so for once nothing of the log happens in a thread.
+        # Reopen the WAL without threads, so that the save completes synchronously.
         self.wal.close()
         here = replace(self._options, run_sync=None, run_in_worker=execute)
         snapshot = self.snapshot
@@ -262,14 +241,14 @@ class Disk:
             id=f"{ourselves.id:x}",
             index=entries[0].index,
         )
-        # Reading it makes it durable.
+        # Reading the WAL also makes it durable.
         self._recovered = self._open_log(lambda: self.mark.index)
 
     def _contradiction(self, error: Exception) -> MemberError:
         return MemberError(f"the log in {self._wal_dir} contradicts itself: {error}")
 
     def _open_backend(self, open_backend: Callable[[str], IBackend]) -> int:
-        """Open the backend; returns the last entry that it has applied."""
+        """Open the backend and return its consistent index."""
         self.backend = backend = ReplaceableBackend(open_backend(self._snap_dir))
         self._closers.append(backend.close)
         view = backend.read()
@@ -302,11 +281,10 @@ class Disk:
 
     def reload(self) -> Work[Callable[[], tuple[int, int]]]:
         """
-        Read the store that a snapshot has put into the backend; see
-        `twistedetcd.server.storage.snapshot_transfer.Replica`.
+        Load the state of an installed snapshot, and return a function that activates it.
 
         Raises:
-            BackendError: The store does not read back; the backend is damaged.
+            BackendError: The backend is corrupt.
         """
         pending = Pending(self.backend)
         try:
@@ -349,13 +327,13 @@ class Disk:
             )
 
     def raft(self, draw: Callable[[int], int]) -> tuple[RawNode, MemoryStorage]:
-        """Make the raft of a new member, or of the log's member; ``draw`` is a `random.randrange`."""
+        """Create or restore the raft state machine; ``draw`` behaves like `random.randrange`."""
         ticks, pre_vote = self._config.election_ticks, self._config.pre_vote
         recovered, number = self._recovered, self.identity.node_id
         if self._config.initial_cluster_state == "new" and (
             recovered is None or not recovered.hard_state.term
         ):
-            # A founder's first save has a term; if that save is lost, nothing has happened yet.
+            # An initial member's first save has a term; without it, bootstrapping again is safe.
             founding = initial_cluster_of(self._config)
             if self.identity != (founding.ourselves.id, founding.cluster_id):
                 raise MemberError(
@@ -375,12 +353,12 @@ class Disk:
 
 
 def in_use(refusal: MemberError) -> bool:
-    """Whether `Disk` refused since log or engine are locked, by another process or a member of this one."""
+    """Return whether `Disk` failed because the WAL or the backend is locked."""
     return isinstance(refusal.__cause__, BlockingIOError)
 
 
 def is_new(config: Config, files: IFiles) -> bool:
-    """Whether a member has no log yet."""
+    """Return whether the member has no WAL yet."""
     return not log_of(config, files).exists()
 
 
@@ -412,16 +390,11 @@ def log_options(
     directory: str,
 ) -> LogOptions:
     """
-    Return how to keep the log; measures its disk, unless ``--fsync-in`` says where to sync.  Blocks.
+    Return the WAL options. With ``--fsync-in=auto``, block to measure fsync latency in ``directory``.
 
     Args:
-        config: The member's.
-        files: The file system that the log is on.
-        clock: For measuring.
-        run_in_worker: Runs what blocks.
-        run_sync: Runs syncs of the log: a thread that does nothing else, since clients wait for them.
-        disk_busy: Whether threads of ours write much just now, so that a sync may take long on any disk.
-        directory: An existing directory on the log's disk.
+        run_sync: Runs WAL fsyncs on a dedicated thread, because clients wait for them.
+        disk_busy: Returns whether heavy background writes may slow down an fsync.
     """
     return LogOptions(
         run_in_worker=run_in_worker,
@@ -434,13 +407,13 @@ def log_options(
 
 
 def _busy_until(config: Config, files: IFiles, clock: IReactorTime, directory: str) -> float:
-    """Until when all syncs run in a thread; from then on the log decides by how long they took."""
+    """Return the time until which all fsyncs use a thread; afterwards measured latency decides."""
     if config.fsync_in != "auto" or config.unsafe_no_fsync:
         return inf if config.fsync_in == "thread" else -inf
     try:
         seconds = median_sync_seconds(files, directory, clock.seconds)
     except OSError:
-        return -inf  # the log will meet the same error, and name the file
+        return -inf  # the WAL will hit the same error and report the file
     is_slow = seconds > BUSY_SYNC_SECONDS
     _log.info(
         "A sync of the log takes {milliseconds} ms: it is waited for in {place}",

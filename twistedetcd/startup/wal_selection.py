@@ -1,4 +1,4 @@
-"""Finds the kind of log that a member was told to keep, and refuses one that its directory does not have."""
+"""Selection of the WAL plugin that ``--wal`` names."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from twistedetcd.wal.opening import LogOptions
 
 
 class SelectedWAL(NamedTuple):
-    """The log of a member, whether it is there or not."""
+    """A WAL plugin with its options and directory. The WAL may not exist yet."""
 
     factory: Any
     """An `IWALFactory`."""
@@ -24,16 +24,11 @@ class SelectedWAL(NamedTuple):
     directory: str
 
     def exists(self) -> bool:
-        """Whether it is there, so that the member was set up before."""
+        """Return whether the WAL exists, which means that the member was initialized."""
         return bool(self.factory.exists(self.files, self.directory))
 
     def check_kind(self) -> None:
-        """
-        Check that no log of another kind is in the place of one that is yet to be made.
-
-        Raises:
-            MemberError: One is; the text names its kind.
-        """
+        """Raise `MemberError` if the directory holds a WAL of another plugin."""
         if not self.files.list(self.directory):
             return
         for other in found(IWALFactory).values():
@@ -53,13 +48,8 @@ class SelectedWAL(NamedTuple):
 
 
 def log_of(config: Config, files: IFiles) -> SelectedWAL:
-    """
-    Return the log that a configuration names.
-
-    Raises:
-        ConfigError: There is no such kind, or no such option, or the value is not allowed.
-    """
+    """Return the configured WAL; raise `ConfigError` for an invalid plugin name, option or value."""
     directory = config.wal_dir or os.path.join(config.data_dir, "member", "wal")
-    if config.wal == SegmentsFactory.name:  # hardly anybody has another, and to look for plugins takes time
+    if config.wal == SegmentsFactory.name:  # skip slow plugin discovery for the default
         return SelectedWAL(SegmentsFactory(), {}, files, directory)
     return SelectedWAL(*chosen("--wal", config.wal), files, directory)

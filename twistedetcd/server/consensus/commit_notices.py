@@ -18,13 +18,7 @@ def only_tells(messages: Sequence[Message]) -> bool:
 
 
 class CommitNotices:
-    """
-    Keeps messages that can wait, to go with the next append, or by themselves if none comes soon.
-
-    Args:
-        clock: For the delay.
-        send: Sends the messages that have waited for `TELL_SECONDS`.
-    """
+    """Holds commit-only messages until the next append, or for `DELAY_SECONDS` at most."""
 
     def __init__(self, clock: IReactorTime, send: Callable[[Sequence[Message]], None]) -> None:
         self._clock = clock
@@ -33,7 +27,7 @@ class CommitNotices:
         self._timer: IDelayedCall | None = None
 
     def put_off(self, messages: Sequence[Message]) -> None:
-        """Keep messages for which `only_tells` is true; of several to a member, the last one is enough."""
+        """Queue commit-only messages, keeping the latest for each member."""
         for message in messages:
             self._untold[message.to] = message
         if self._timer is None:

@@ -1,4 +1,4 @@
-"""Tells the log of elections, in the words of etcd's raft, and counts them."""
+"""Logging and metrics for leader elections, with the same log messages as etcd's raft."""
 
 from __future__ import annotations
 
@@ -10,14 +10,11 @@ from twistedetcd.util.log_events import log_event, seconds
 
 class Leadership:
     """
-    What one member knows of its leader.
-
-    Args:
-        ourselves: The member's id.
+    Logs and counts the leader changes that this member sees.
 
     Attributes:
-        changes: How often it saw a new leader.
-        late_heartbeats: How often it led and sent its heartbeats a whole interval too late.
+        changes: Number of new leaders seen.
+        late_heartbeats: Number of times this member sent heartbeats a whole interval late.
     """
 
     _log = Logger()
@@ -28,7 +25,7 @@ class Leadership:
         self.changes = self.late_heartbeats = 0
 
     def changed(self, state: SoftState, term: int) -> None:
-        """Take note of the member's role and leader, of which at least one is new."""
+        """Record a change of this member's role or leader."""
         if state.role is not self._role:
             self._role = state.role
             role = state.role.name.lower().replace("_", "-")
@@ -46,7 +43,7 @@ class Leadership:
         self._log.info(text, id=self._id, before=f"{before:x}", lead=f"{state.lead:x}", term=term)
 
     def late(self, interval: float, exceeded: float) -> None:
-        """Take note that the leader was busy when its heartbeats were due."""
+        """Count and log a heartbeat that the leader sent late."""
         self.late_heartbeats += 1
         log_event(
             self._log.warn,

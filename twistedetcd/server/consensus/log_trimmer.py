@@ -1,4 +1,4 @@
-"""How much of the applied log stays in memory: what a slow follower may ask for, within limits."""
+"""Compaction of the in-memory raft log, keeping a bounded tail for slow followers."""
 
 from __future__ import annotations
 
@@ -9,46 +9,38 @@ from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import NO_LIMIT, ConfState
 
 CATCH_UP_BYTES: Final = 256 * 1024 * 1024
-"""At most so many bytes of entries stay, however few these are."""
+"""Maximum size of the applied entries kept in memory."""
 
 AWAITED_ENTRIES: Final = 1_000_000
-"""At most so many stay while a snapshot is on its way."""
+"""Maximum number of applied entries kept while a snapshot is in flight."""
 
 COMPACT_EVERY: Final = 100
-"""How many entries are applied between two cuts, at most; the log may exceed its limits by so many."""
+"""Maximum number of entries between log compactions; the log may exceed its limits by this many."""
 
 
 class LogTrimmer:
-    """
-    Cuts the log in memory behind the applied entry.
-
-    Args:
-        storage: The log.
-        entries_max: How many applied entries stay for followers.
-        bytes_max: And how many bytes of them.
-    """
+    """Limits the applied entries kept in memory to ``entries_max`` and ``bytes_max``."""
 
     def __init__(self, storage: MemoryStorage, entries_max: int, bytes_max: int = CATCH_UP_BYTES) -> None:
         self._storage = storage
         self._entries_max = entries_max
         self._bytes_max = bytes_max
-        # What stays, in pieces: the last index of each, and its bytes.
+        # The last index and the size in bytes of each retained run of entries.
         self._pieces: deque[tuple[int, int]] = deque()
         self._bytes = 0
 
     def compact(self, applied: int, conf_state: ConfState, awaited: bool = False) -> None:
         """
-        Drop entries that no follower will ask for.
+        Drop the applied entries that exceed the limits; a single-member cluster keeps none.
 
         Args:
-            applied: The last applied entry, which was in the log at the last call or came after it.
-            conf_state: The configuration after it.  A member alone in it keeps no entries for followers.
-            awaited: Whether a member that gets a snapshot will ask for what comes after it: then more entries
-                stay, but not more bytes.
+            applied: The last applied index; must not decrease.
+            conf_state: The configuration at that index.
+            awaited: Whether a snapshot is in flight, which raises the entry limit but not the byte limit.
         """
         storage = self._storage
         if applied > storage.snapshot().index:
-            storage.create_snapshot(applied, conf_state)  # for a member that needs what is forgotten
+            storage.create_snapshot(applied, conf_state)  # for followers that need dropped entries
         if sum(map(len, conf_state[:4])) == 1:
             self._pieces.clear()
             self._bytes, forgotten = 0, applied
@@ -58,7 +50,7 @@ class LogTrimmer:
             storage.compact(forgotten)
 
     def reset(self) -> None:
-        """The log begins after a snapshot now."""
+        """Clear the size accounting after a snapshot has replaced the log."""
         self._pieces.clear()
         self._bytes = 0
 

@@ -1,10 +1,10 @@
 """
-Drives raft: ticks, messages, proposals and reads in, each Ready carried out in the order that keeps it safe.
+The raft Ready loop: save, send, apply, advance, with one Ready for each reactor turn's input.
 
-Save, then send, then apply, then advance.  Only a leader sends its appends first, so that its followers save
-at the same time (raft dissertation, 10.2.1).  If one entry is committed, a leader applies it before it tells
-its followers, since a client waits; if many are, it tells them first, so that they apply at the same time.
-Entries saved earlier are applied while a thread saves later ones.  One Ready carries all that a turn brought.
+A leader sends its appends before saving, so that followers save in parallel (raft dissertation, 10.2.1). It
+applies a single committed entry before notifying followers, because a client is waiting; with several it
+notifies them first, so that they apply in parallel. Durable entries are applied while a thread saves later
+ones.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Peers(Protocol):
         """Whether a snapshot is being sent, or has just arrived: its receiver needs the entries after it."""
 
     def take_in(self, snapshot: Snapshot) -> Deferred[None]:
-        """Keep a snapshot that was received; fires once it is durable."""
+        """Save a received snapshot; fires once it is durable."""
 
     def install(self, snapshot: Snapshot) -> Deferred[None]:
         """
@@ -65,21 +65,15 @@ class Peers(Protocol):
 
 class RaftNode:
     """
-    One raft member on a clock and a log.
+    Drives the raft state machine with a clock, a WAL and the peer transport.
 
     Args:
-        clock: For ticks.
-        raft: The state machine; its storage is ``storage``.
-        storage: The part of the log that raft reads back, in memory.
-        wal: The log on the disk.
-        tick_seconds: The length of a tick.
-        apply: Carries out committed entries, in order; returns the index of the last one carried out.  When
-            entries that it put off are carried out, `applied_to` is called.
-        failed: Called when the log or the applier failed; the member must stop.
-        peers: The other members.
-        intake: The writes and reads to pass to raft.
+        storage: The in-memory log that ``raft`` reads.
+        apply: Applies committed entries and returns the last applied index. Entries that it postpones are
+            reported later through `applied_to`.
+        failed: Called when the WAL or an applier fails; the member must stop.
         applied: Index and term of the last entry that the backend has applied.
-        catch_up_entries: Applied entries that stay in memory for slow followers.
+        catch_up_entries: Number of applied entries kept in memory for slow followers.
     """
 
     _log = Logger()
@@ -117,14 +111,14 @@ class RaftNode:
         self._log_trimmer = LogTrimmer(storage, catch_up_entries)
         self._compact_at = 0
         self._compact_every = min(COMPACT_EVERY, max(1, catch_up_entries))
-        # A snapshot to be recorded in the log, and what fires once it is.
+        # A snapshot to record in the WAL, and the Deferred that fires afterwards.
         self._to_record: Snapshot | None = None
         self._recorded: Deferred[None] | None = None
         self._unsent: Sequence[Message] = ()
-        """Messages to be sent once the Ready under way is durable, and its changes of membership in force."""
+        """Messages held until the current Ready is durable and its membership changes are applied."""
         self._commit_notices = CommitNotices(clock, self._send_told)
         self._handed_out = 0
-        """The last index that was handed out to be applied."""
+        """The last index passed to the apply loop."""
         self._held_snapshot: Message | None = None
         self._known_lead = NOBODY
         self.leadership = Leadership(raft.id)
@@ -140,9 +134,9 @@ class RaftNode:
         self.on_leader: list[Callable[[], None]] = []
         """Called when this member has become the leader."""
         self.on_follower: list[Callable[[], None]] = []
-        """Called when this member's role has changed to another one than leader."""
+        """Called when this member changes to any role but leader."""
         self.on_applied: list[Callable[[], None]] = []
-        """Called when entries were applied, before raft is told: clients may get their answers first."""
+        """Called after entries are applied and before raft advances, so that responses go out first."""
 
     @property
     def raft(self) -> RawNode:
@@ -151,29 +145,24 @@ class RaftNode:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this member leads, as far as it knows."""
+        """Whether this member believes that it is the leader."""
         return self._raft.role == Role.LEADER
 
     def start(self) -> None:
-        """Begin to tick."""
+        """Start ticking and process raft's pending work."""
         self._wait_for_tick(self._tick_seconds)
         self._process()
         self._campaign()
         self._process()
 
     def _campaign(self) -> None:
-        """Campaign at once, without an election timeout, if the log says that this member is alone."""
+        """Campaign without waiting for an election timeout if this member is the only voter."""
         raft = self._raft
         if raft.lead == NOBODY and raft.role is Role.FOLLOWER and not self._busy and raft.alone:
             raft.campaign()
 
     def stop(self) -> Deferred[None]:
-        """
-        Stop ticking.
-
-        Returns:
-            Fires once the log is at rest: a save under way completes, but nothing follows it.
-        """
+        """Stop driving raft; fires once any WAL save in flight has completed."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
@@ -206,12 +195,12 @@ class RaftNode:
             ticked()
 
     def forget_leader(self) -> None:
-        """Forget which member leads, to be free to vote for another one."""
+        """Forget the current leader, so that this member may vote for another candidate."""
         self._raft.forget_leader()
         self.flush()
 
     def campaign(self) -> None:
-        """Campaign now."""
+        """Start an election immediately."""
         self._raft.campaign()
         self.flush()
 
@@ -222,7 +211,7 @@ class RaftNode:
         self.flush()
 
     def flush(self) -> None:
-        """Hand raft all that the turn brought, and carry out the Readys that follow."""
+        """Pass the queued reads and proposals to raft, and process the resulting Readys."""
         if self._busy or self._stopped:
             if not self._stopped and (self._awaited or self._saves):
                 self._show_life()
@@ -254,9 +243,9 @@ class RaftNode:
     @property
     def _saves(self) -> bool:
         """
-        Whether heartbeats may be sent during the save under way: the term that they carry must be durable.
+        Whether heartbeats may be sent during the WAL save in flight; their term must be durable.
 
-        A leader whose disk stalls for an election timeout falls silent, so that the others elect a new one.
+        A leader whose disk stalls for an election timeout stops sending them, so that it is replaced.
         """
         raft = self._raft
         return (
@@ -272,17 +261,17 @@ class RaftNode:
             self._peers.send(heartbeats)
 
     def when_advanced(self, go_on: Callable[[], None]) -> None:
-        """Call ``go_on`` once raft has advanced past this Ready, and takes the next change of membership."""
+        """Call ``callback`` once raft has advanced past this Ready and accepts a membership change."""
         self._advanced.append(go_on)
 
-    # Called for the other members.  After each of these comes `flush`, at the end of the turn.
+    # Input from peers. The caller must schedule a `flush` for the end of the turn.
 
     def step(self, message: Message) -> None:
-        """Take in a message of another member; one that raft rejects is dropped."""
+        """Pass a peer's message to raft, dropping it if raft rejects it."""
         if self._stopped:
             return
         if message.type is MessageType.SNAP and (self._busy or self.applied_index < self._handed_out):
-            # Raft's log begins anew with it, so entries handed out or being saved must be applied before.
+            # A snapshot resets raft's log, so entries being saved or applied must finish first.
             self._held_snapshot = message  # of several, the last one is the newest
             return
         try:
@@ -304,23 +293,23 @@ class RaftNode:
             self._fail(Failure())
 
     def report_unreachable(self, member: int) -> None:
-        """Messages to a member were lost."""
+        """Report to raft that messages to a member were lost."""
         self._raft.report_unreachable(member)
 
     def report_snapshot(self, member: int, *, delivered: bool) -> None:
-        """A snapshot arrived, or did not."""
+        """Report to raft whether a snapshot reached a member."""
         self._raft.report_snapshot(member, delivered=delivered)
 
     def transfer_leader(self, to: int) -> None:
-        """Ask to hand over to a member."""
+        """Ask raft to transfer leadership to a member."""
         self._raft.transfer_leader(to)
 
     def record_snapshot(self, snapshot: Snapshot) -> Deferred[None]:
         """
-        Record a durable snapshot in the log, once a save under way is done; one at a time.
+        Record a durable snapshot in the WAL, after any save in flight. Calls must not overlap.
 
         Raises:
-            StoppedError: This node was stopped, or the log failed; then ``failed`` was called.
+            StoppedError: The node was stopped or the WAL failed.
         """
         assert self._recorded is None, "one at a time"
         if self._stopped:
@@ -331,7 +320,7 @@ class RaftNode:
         return recorded
 
     def _process(self) -> None:
-        # A callback that gets a result may propose at once, which must not lead back in here.
+        # Guard against reentry: a response callback may propose immediately.
         if self._busy:
             return
         self._busy = True
@@ -346,7 +335,7 @@ class RaftNode:
                 if ready.soft_state is not None:
                     self._note_leader(ready.soft_state)
                 if ready.read_states:
-                    self._answer_reads(ready.read_states)  # they need nothing of what is saved now
+                    self._answer_reads(ready.read_states)  # reads do not depend on this save
                 if ready.messages:
                     self._unsent = ready.messages
                     if raft.role is Role.LEADER and not _may_wait(ready):
@@ -364,7 +353,7 @@ class RaftNode:
                         return
                 self._after_save(ready)
                 if ready.hard_state is not None and not ready.must_sync:
-                    # Only the commit index moved: nothing waits for that, and the log keeps it in memory.
+                    # Only the commit index changed: the WAL buffers it without an fsync.
                     kept = self.wal.save(ready.hard_state, ())
                     if not kept.called or isinstance(kept.result, Failure):
                         kept.addErrback(self._fail)
@@ -390,7 +379,7 @@ class RaftNode:
         self._peers.send(self._commit_notices.along_with(messages))
 
     def _tell(self) -> None:
-        """Send a leader's messages: mere news of the commit index with the next append, all else now."""
+        """Send a leader's messages, delaying commit-only ones until the next append."""
         if not only_tells(self._unsent):
             self._send()
         elif not self._stopped:
@@ -409,13 +398,13 @@ class RaftNode:
 
     async def _take_in(self, ready: Ready, snapshot: Snapshot) -> None:
         """
-        Replace this member's log and store by a received snapshot.
+        Replace this member's log and store with a received snapshot.
 
-        1. The snapshot's file is made durable.
-        2. The log gets the snapshot's record with the hard state, then the entries after it.
-        3. The store is replaced.
+        1. Make the snapshot file durable.
+        2. Save the snapshot record and hard state to the WAL, then the following entries.
+        3. Replace the store.
 
-        After a crash at any point, a restart finds either all of the old state, or the snapshot.
+        After a crash at any point, a restart finds either the complete old state or the snapshot.
         """
         await self._peers.take_in(snapshot)
         await self.wal.save_snapshot(snapshot.index, snapshot.term, snapshot.conf_state, ready.hard_state)
@@ -434,7 +423,7 @@ class RaftNode:
         self._go_on()
 
     def _wait_for(self, saved: Deferred[None], ready: Ready) -> None:
-        """Go on once a save is done; committed entries that were saved before are applied meanwhile."""
+        """Resume when a WAL save completes, meanwhile applying committed entries that are durable."""
         early = ready.committed if _was_saved(ready.committed, ready.entries) else ()
         rest = ready._replace(committed=()) if early else ready
         self._saving = saved.addCallback(self._saved, rest).addErrback(self._fail)
@@ -443,14 +432,13 @@ class RaftNode:
             self.reads.applied_to(self.applied_index)
 
     def _saved(self, _: None, ready: Ready) -> None:
-        """Go on after a save that was waited for, and take in what came meanwhile."""
         self._saving, self._saving_ticks = None, 0
         if not self._stopped:
             self._after_save(ready)
             self._go_on()
 
     def _go_on(self) -> None:
-        """Go on after waiting, unless there is something else to wait for."""
+        """Resume the Ready loop, unless a membership change is still waiting to be applied."""
         if not self._awaited:
             self._busy = False
             self._campaign()
@@ -459,7 +447,7 @@ class RaftNode:
             self.flush()
 
     def _save_record(self, snapshot: Snapshot) -> bool:
-        """Save the record of a snapshot; false when the log has not finished, or has failed."""
+        """Write a snapshot record to the WAL; return whether that succeeded synchronously."""
         self._to_record = None
         state, _ = self._storage.initial_state()
         assert snapshot.index <= state.commit, "the log would not vouch for it"
@@ -488,7 +476,7 @@ class RaftNode:
             recorded.callback(None)
 
     def _after_save(self, ready: Ready) -> None:
-        """The rest of a Ready, once it is durable: send, apply, advance."""
+        """Finish a Ready that is durable: send, apply, advance."""
         if ready.hard_state is not None:
             self._storage.set_hard_state(ready.hard_state)
         if ready.entries:
@@ -501,7 +489,7 @@ class RaftNode:
         if committed:
             self._apply_committed(committed)
             if self.applied_index < self._handed_out and changes:
-                # A change of membership must be in force before raft takes the next one.
+                # A membership change must be applied before raft accepts the next one.
                 self._awaited = self._handed_out
         if not self._awaited:
             self._advance()
@@ -525,7 +513,7 @@ class RaftNode:
             applied()
 
     def applied_to(self, index: int, term: int) -> None:
-        """Take note that entries that ``apply`` had put off are carried out, up to this one."""
+        """Record that postponed entries have been applied up to ``index``."""
         self.applied_index, self.applied_term = index, term
         for applied in self.on_applied:
             applied()
@@ -539,7 +527,7 @@ class RaftNode:
         if self._unsent and self._raft.role is Role.LEADER:
             self._tell()
         elif self._unsent:
-            self._send()  # a vote, or its count, may depend on the membership that is in force only now
+            self._send()  # votes may depend on the membership that was just applied
         self._raft.advance()
         if self._advanced:
             advanced, self._advanced = self._advanced, []
@@ -549,7 +537,7 @@ class RaftNode:
     def _answer_reads(self, states: Sequence[ReadState]) -> None:
         self.reads.confirmed(states, self.applied_index)
         if self.reads.arrived:
-            self.reads.ask(self._clock.seconds())  # for those that came while this question was out
+            self.reads.ask(self._clock.seconds())  # for reads that arrived in the meantime
 
     def _fail(self, failure: Failure) -> None:
         self._failed(failure)  # first, so that the member reports this failure, and not that it stops
@@ -557,7 +545,7 @@ class RaftNode:
 
 
 def _has_changes(entries: Sequence[Entry]) -> bool:
-    """Whether there are changes of membership among them."""
+    """Return whether any of the entries is a membership change."""
     return any(map(_TYPE, entries))
 
 

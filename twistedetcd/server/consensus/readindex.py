@@ -1,8 +1,8 @@
 """
-Linearizable reads: each waits until this member has applied all that was committed when the read came.
+Linearizable reads: each waits until all entries committed before its arrival are applied locally.
 
-All reads of a turn share one question to raft.  One question is out at a time; reads that come meanwhile
-share the next one, since the answer to the first may be older than they are.
+Reads share one ReadIndex request at a time. Those that arrive while it is in flight wait for the next one,
+because its index could be stale for them.
 """
 
 from __future__ import annotations
@@ -18,39 +18,33 @@ from twistedetcd.raft.types import ReadState
 from twistedetcd.server.request_latency import SlowRequestLog
 from twistedetcd.util.statistics import quick_times
 
-RETRY_SECONDS = 0.5  # an answer that has not come by then is asked for again
+RETRY_SECONDS = 0.5  # delay before a ReadIndex request is repeated
 
 Execute = Callable[[Any, Any], None]
-"""Carries out a read: called with the call and its request."""
+"""Executes a read, given the call and its request."""
 
 
 def when_confirmed(call: Any, go_on: Callable[[], None]) -> None:
-    """
-    The `Execute` of a read that only needs to know that this member leads.
-
-    It is called as soon as a quorum has confirmed that, whatever is still to be applied.
-    """
+    """Run ``callback`` as a read that waits only for a quorum to confirm leadership, not for applying."""
     go_on()
 
 
 Read = tuple[Execute, Any, Any, float]
-"""A read that waits: how to carry it out, its call, its request, and its deadline."""
+"""A pending read: its function, call, request and deadline."""
 
 
 class ReadIndex:
     """
-    The reads that wait.
+    The queue of pending linearizable reads.
 
     Args:
-        next_context: A number never used before, so that no late answer is taken for another one's.
-        ask: Puts the question to raft.
-        seconds: The clock.
-        late: Logs slow reads.
+        next_context: The first request id; must be unused, so that stale responses never match.
+        ask: Sends a ReadIndex request to raft.
 
     Attributes:
-        times: How long the reads took, once they were confirmed; those of a turn share their time.
-        failed: How many were not confirmed in time.
-        asked_again: How many answers of raft were late.
+        times: Execution time of confirmed reads, averaged per batch.
+        failed: Number of reads that timed out.
+        asked_again: Number of ReadIndex retries.
     """
 
     _log = Logger()
@@ -73,23 +67,23 @@ class ReadIndex:
         self._seconds = seconds
         self.times = quick_times()
         self.failed = self.asked_again = 0
-        # Confirmed, but this member has not applied so far yet: index and reads, by ascending index.
+        # Confirmed reads that wait for their index to be applied, in ascending order.
         self._confirmed: deque[tuple[int, list[Read]]] = deque()
 
     def ask(self, now: float) -> None:
-        """Ask for the reads that arrived, unless a question is out."""
+        """Send a ReadIndex request for the new reads, unless one is in flight."""
         if self.arrived and not self._asked:
             self._asked, self.arrived = self.arrived, []
             self._put(now)
 
     def answer(self, index: int, applied: int) -> None:
-        """Carry out the reads that have arrived, at ``index``, which raft knew without asking."""
+        """Confirm the new reads at ``index``, which raft provided without a quorum round trip."""
         arrived, self.arrived = self.arrived, []
         self._confirm(index, arrived, applied)
         self.applied_to(applied)
 
     def retry(self, now: float, error: EtcdError) -> None:
-        """Fail all reads whose deadline has passed; ask again if the answer is late."""
+        """Fail the reads whose deadline has passed, and repeat an overdue ReadIndex request."""
         late: list[Read] = []
         for reads in (self._asked, *(reads for _, reads in self._confirmed), self.arrived):
             count = 0
@@ -115,7 +109,7 @@ class ReadIndex:
         self._ask(context)
 
     def confirmed(self, states: Sequence[ReadState], applied: int) -> None:
-        """Raft answered; those whose index is applied are carried out now, the others by `applied_to`."""
+        """Handle ReadIndex responses, executing the reads whose index is already applied."""
         for state in states:
             if state.context in self._contexts:
                 asked, self._asked = self._asked, []
@@ -124,7 +118,7 @@ class ReadIndex:
         self.applied_to(applied)
 
     def _confirm(self, index: int, reads: list[Read], applied: int) -> None:
-        """Note that reads may be carried out once ``index`` is applied."""
+        """Queue reads for execution once ``index`` is applied."""
         if index > applied:
             early = [read for read in reads if read[0] is when_confirmed]
             if early:
@@ -133,7 +127,7 @@ class ReadIndex:
         self._confirmed.append((index, reads))
 
     def applied_to(self, applied: int) -> None:
-        """Carry out the reads that needed no more than ``applied``."""
+        """Execute the confirmed reads whose index is at most ``applied``."""
         confirmed = self._confirmed
         while confirmed and confirmed[0][0] <= applied:
             reads = confirmed.popleft()[1]
@@ -144,17 +138,17 @@ class ReadIndex:
                 try:
                     execute(call, request)
                 except MemberError:
-                    self._asked += reads[done:]  # the member stops, and tells them
+                    self._asked += reads[done:]  # the stopping member fails them
                     raise
                 except Exception:
-                    # One read that cannot be carried out (too large for the memory, say) is its own affair.
+                    # A failed read (out of memory, for example) must not affect the others.
                     self._log.failure("A read could not be carried out")
                     call.fail(Code.INTERNAL, "internal error")
             if reads:
                 self.times.add((self._seconds() - began) / len(reads), len(reads))
 
     def leader_changed(self) -> None:
-        """Fail the reads for which the old leader was asked: its answer is worth nothing now."""
+        """Fail the reads whose ReadIndex request went to the previous leader."""
         asked, self._asked = self._asked, []
         self._contexts.clear()
         _tell(asked, LeaderChangedError())

@@ -1,8 +1,8 @@
 """
-The leader has the members agree on the applier links that change results.
+Cluster-wide agreement on the applier plugins that change results.
 
-All members must begin with a link at the same entry, or their stores would differ.  So links come and go with
-an entry of the log, which the leader proposes once every member was started with the same ones as itself.
+All members must switch plugins at the same entry, or their stores would diverge. The leader proposes that
+entry once every member is configured with the same plugins as itself.
 """
 
 from __future__ import annotations
@@ -26,21 +26,11 @@ from twistedetcd.server.wait import Waiter
 LOOK_SECONDS = 2.0
 ANSWER_SECONDS = 1.0
 APPLIERS = "appliers"
-"""Asks a member for the links that it was started with; answered as text."""
+"""The peer RPC that returns a member's configured applier plugins, as text."""
 
 
 class ApplierNegotiation:
-    """
-    The leader's part in the applier links.
-
-    Args:
-        clock: For asking again.
-        cluster: The members, and the links that they agreed on.
-        ourselves: This member's id.
-        wanted: The links that this member was started with.
-        peers: Asks the other members.
-        propose: Proposes a request if this member leads; raises `EtcdError` if not.
-    """
+    """Polls the members from the leader, and proposes the ``wanted`` plugins once all have them."""
 
     _log = Logger()
 
@@ -60,17 +50,17 @@ class ApplierNegotiation:
         self._peers = peers
         self._propose = propose
         self._timer: IDelayedCall | None = None
-        self._term = 0  # of office, as in `Versions`
+        self._term = 0  # incremented on role changes, to ignore stale responses
         self._told = ""
         peers.answers[APPLIERS] = lambda body: succeed(wanted.encode())
 
     def lead(self) -> None:
-        """Begin, since the member leads."""
+        """Start polling the members; called on becoming leader."""
         self.stop()
         self._look()
 
     def stop(self) -> None:
-        """Stop, since the member does not lead, or not any more."""
+        """Stop polling the members and ignore outstanding responses."""
         self._term += 1
         if self._timer is not None:
             self._timer.cancel()
@@ -105,7 +95,7 @@ class ApplierNegotiation:
         request = AppliersSetRequest(appliers=self._wanted)
         try:
             self._propose(kinds.APPLIERS_SET, request, None)
-        except EtcdError as error:  # the next look proposes it again
+        except EtcdError as error:  # retried at the next poll
             self._log.debug("The applier links were not proposed: {error}", error=error)
 
     def _tell(self, differing: str) -> None:

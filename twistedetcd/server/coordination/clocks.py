@@ -1,8 +1,4 @@
-"""
-Compares the wall clocks of the members, and warns when they differ.
-
-No member depends on them.  But certificates do, and whoever reads the logs of several machines.
-"""
+"""Detection of clock drift between members, which affects certificates, JWTs and log timestamps."""
 
 from __future__ import annotations
 
@@ -21,21 +17,13 @@ from twistedetcd.util.log_events import log_event, seconds
 LOOK_SECONDS = 30.0
 ANSWER_SECONDS = 1.0
 DRIFT_SECONDS = 1.0
-"""A larger difference is told."""
+"""Clock drift above which a warning is logged."""
 TIME = "time"
-"""Asks a member for its wall clock: nanoseconds of Unix time, in eight bytes; older members may not say."""
+"""The peer RPC that returns Unix time in nanoseconds, in eight bytes. Older releases may reject it."""
 
 
 class Clocks:
-    """
-    One member's part.
-
-    Args:
-        clock: For looking at intervals.
-        wall: The wall clock, in seconds of Unix time.
-        peers: Asks the other members.
-        others: Returns the ids of the other members.
-    """
+    """Compares this member's wall clock with its peers' periodically, and warns of drift."""
 
     _log = Logger()
 
@@ -54,21 +42,21 @@ class Clocks:
         peers.answers[TIME] = lambda body: succeed(round(wall() * 1e9).to_bytes(8, "big"))
 
     def start(self) -> None:
-        """Look, again and again."""
+        """Probe the peers' clocks now and at every interval."""
         self._timer = self._clock.callLater(LOOK_SECONDS, self.start)
         for member in self._others():
             asked: Deferred[Any] = self._peers.ask(member, TIME, b"", ANSWER_SECONDS)
             asked.addCallback(self._answered, member, self._clock.seconds()).addErrback(self._not_answered)
 
     def stop(self) -> None:
-        """Look no more."""
+        """Stop probing the peers' clocks."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def _answered(self, answer: bytes, member: int, asked_at: float) -> None:
         took = self._clock.seconds() - asked_at
-        # The other clock was read about half way.
+        # Assume that the peer read its clock halfway through the round trip.
         drift = abs(read_number(answer) / 1e9 - (self._wall() - took / 2))
         if drift > DRIFT_SECONDS:
             log_event(
@@ -80,5 +68,5 @@ class Clocks:
             )
 
     def _not_answered(self, failure: Failure) -> None:
-        """A member that is away, or of an older version, has no clock to compare with."""
+        """Skip a peer that is unreachable or runs an older release."""
         failure.trap(EtcdError)

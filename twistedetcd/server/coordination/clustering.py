@@ -1,4 +1,4 @@
-"""A member's place in its cluster: the other members, its own role, the leader, and the cluster version."""
+"""Wiring and lifecycle of the components that coordinate a member with its cluster."""
 
 from __future__ import annotations
 
@@ -55,21 +55,10 @@ class Clustering:
     """
     Coordination with the other members: membership, leadership, versions and capabilities.
 
-    Args:
-        clock: A monotonic clock.
-        cluster: The members.
-        node: The raft node.
-        peers: The connections to the other members.
-        options: The settings.
-
     Attributes:
-        alone: Whether this member is the only voter: then it leads, and need not ask a quorum.
-        learner: Whether this member is a learner.
-        configuration: Raft's, after the last applied entry.  Raft itself may be further: it knows that of a
-            snapshot before the store has it.
-        peers: Connects it with the other members.
-        membership: Changes the members.
-        capabilities: Knows which kinds of entries all members can carry out.
+        alone: Whether this member is the only voter, and so needs no quorum round trips.
+        configuration: The raft configuration at the last applied entry. Raft's own is newer while a snapshot
+            is being installed.
     """
 
     def __init__(
@@ -82,9 +71,9 @@ class Clustering:
         self._request_timeout_seconds = options.request_timeout_seconds
         self._election_timeout_seconds = options.election_timeout_seconds
         self._led_since = -2 * options.election_timeout_seconds
-        """When it last heard of a new leader."""
+        """When this member last learned of a new leader."""
         self._leaderless_since = -inf
-        """If it knows no leader: since when."""
+        """When this member last lost its leader."""
         self._leaving: IDelayedCall | None = None
         self._node = node
         self.alone = self.learner = False
@@ -144,7 +133,7 @@ class Clustering:
 
     @property
     def leader_lost(self) -> bool:
-        """Whether proposals had better wait for the next leader; see `FastFailover`."""
+        """Whether the leader has disconnected, so that proposals should wait for the next one."""
         return self._succession is not None and self._succession.leader_lost
 
     def _is_connected(self, member: int) -> bool:
@@ -154,11 +143,11 @@ class Clustering:
         return len(self.peers.connected()) - 1
 
     def transfer_before_stop(self) -> Deferred[None]:
-        """Hand over leadership before a stop; fires when another member leads, or the time for it is up."""
+        """Transfer leadership before shutdown; fires on success or after an election timeout."""
         return self._transfer.transfer_before_stop(self._node, self._election_timeout_seconds)
 
     def halt(self) -> None:
-        """Begin nothing more, and fail what waits, since the member stops."""
+        """Cancel the timers and fail pending transfers and membership changes, for shutdown."""
         self._head_start.stop()
         self._publishing.stop()
         self.capabilities.stop()
@@ -185,12 +174,7 @@ class Clustering:
     # Leadership.
 
     def move_leader(self, to: int) -> Deferred[None]:
-        """
-        Hand over leadership.
-
-        Raises:
-            EtcdError: See `LeadershipTransfer.move`.
-        """
+        """Transfer leadership to a member; `LeadershipTransfer.move` lists the errors."""
         return self._transfer.move(self._node, to, self._request_timeout_seconds)
 
     def _lead_changed(self, lead: int) -> None:
@@ -218,7 +202,7 @@ class Clustering:
     # Members.
 
     def missing(self) -> str:
-        """What the cluster's state lacks for this member to serve clients; empty if nothing."""
+        """Return why the cluster state prevents serving clients, or an empty string."""
         if not self._publishing.done:
             return "its name and its URLs for clients are not in the log yet"
         if not self._cluster.version:
@@ -237,7 +221,7 @@ class Clustering:
         self.peers.members_changed()
         self.capabilities.learn()
         if self._cluster.is_removed(self._id) and self._leaving is None:
-            # The others must hear first that this is committed.
+            # Stay up until the other members have learned that the removal is committed.
             self._leaving = self._clock.callLater(self._election_timeout_seconds, self._leave)
 
     def _leave(self) -> None:

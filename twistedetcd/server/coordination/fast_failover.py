@@ -1,10 +1,9 @@
 """
-Has a new leader elected early when the old one's process has ended.
+Early election when the leader's process exits.
 
-The election timeout is for a silence that may have any cause.  A process that ends closes its connections,
-and takes no new ones: its followers need not wait.  They forget it, so that they are free to vote for another
-one, and campaign one after the other, since two at once might share the votes.  Nothing else changes: if a
-follower alone was cut off, the others still hear the leader, and refuse the pre-vote that it begins with.
+Closed connections reveal a dead leader before the election timeout. Followers then forget the leader, so that
+they may vote, and campaign one at a time to avoid a split vote. If only one follower was disconnected, the
+others still hear from the leader and reject its pre-vote.
 """
 
 from __future__ import annotations
@@ -15,21 +14,13 @@ from twistedetcd.raft.types import NOBODY, Role
 from twistedetcd.server.consensus.raftnode import RaftNode
 
 SILENT_TICKS = 3
-"""A leader that is not connected is given up after so many ticks without a word: a connection that was only
-interrupted has been made again by then."""
+"""Ticks of silence before a disconnected leader is presumed dead; long enough for a reconnect."""
 TURN_TICKS = 2
 """How long each follower has to win before the next one campaigns."""
 
 
 class FastFailover:
-    """
-    One member's part in it.
-
-    Args:
-        node: Raft's.
-        connected: Whether a member is connected to this one.
-        voters: Returns the ids of the voters.
-    """
+    """Starts an election early when this follower's leader has disconnected."""
 
     def __init__(
         self, node: RaftNode, connected: Callable[[int], bool], voters: Callable[[], Sequence[int]]
@@ -38,18 +29,18 @@ class FastFailover:
         self._connected = connected
         self._voters = voters
         self._met: set[int] = set()
-        """Members that were seen connected: of others the transport may not know it."""
+        """Members seen connected at least once; the transport may not track the others."""
         self._turn = 0
-        """In how many ticks this member campaigns; 0 for not at all."""
+        """Ticks until this member campaigns; 0 if no campaign is scheduled."""
 
     @property
     def leader_lost(self) -> bool:
-        """Whether the leader that a follower knows is not connected any more: it misses what it is sent."""
+        """Whether this member is a follower whose leader has disconnected."""
         raft = self._node.raft
         return raft.role is Role.FOLLOWER and raft.lead in self._met and not self._connected(raft.lead)
 
     def tick(self) -> None:
-        """Look at the leader; called after each tick of raft."""
+        """Check the connection to the leader and campaign if due; called after each raft tick."""
         raft = self._node.raft
         self._met.update(voter for voter in self._voters() if self._connected(voter))
         if raft.role is Role.FOLLOWER and raft.lead == NOBODY:

@@ -1,8 +1,8 @@
 """
-Changes of membership: checked, proposed, carried out on every member, and reported to the client.
+Validation, proposal and application of membership changes.
 
-A change that would cost the quorum is refused before it is in any log (``--strict-reconfig-check``); one that
-does not fit the membership is refused when it is applied, on all members alike.
+A change that would lose the quorum is rejected before it is proposed (``--strict-reconfig-check``). One that
+conflicts with the membership is rejected by every member when it is applied.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.peers import Peers, read_number
 from twistedetcd.util.log_events import log_event
 
-CHANGES_MAX = 100  # of membership that wait to be carried out
-CONTEXT_BYTES_MAX = 64 * 1024  # of what describes a member: its peer URLs, nearly all of it
+CHANGES_MAX = 100  # membership changes in flight
+CONTEXT_BYTES_MAX = 64 * 1024  # size of an encoded member, mostly its peer URLs
 PROMOTE = "promote"
-"""Asks the leader to promote a learner: its id in eight bytes; answered with all members, in JSON."""
+"""The peer RPC that promotes a learner: takes its id in eight bytes and returns all members as JSON."""
 
 
 _NAMES: dict[int, str] = {
@@ -50,25 +50,23 @@ _NAMES: dict[int, str] = {
     ConfChangeType.UPDATE_NODE: "ConfChangeUpdateNode",
     ConfChangeType.ADD_LEARNER_NODE: "ConfChangeAddLearnerNode",
 }
-"""What etcd calls the changes in its log."""
+"""The names of membership changes in etcd's log messages."""
 
 
 class Membership:
     """
-    Changes the members of the cluster.
+    Adds, removes, updates and promotes members.
+
+    These operations return a Deferred that fires once the change is applied locally. A rejection is an
+    `EtcdError`, either raised immediately or delivered through the Deferred.
 
     Args:
-        clock: For deadlines.
-        cluster: The members.
-        node: The raft node.
-        peers: The connections to the other members.
         strict: ``--strict-reconfig-check``.
-        timeout_seconds: How long a change may take.
-        changed: Called when a change was carried out here.
+        changed: Called after a change is applied.
 
     Attributes:
-        promoted: How many learners were made voters while this member led.
-        not_promoted: How many were not, by the reason.
+        promoted: Number of learners promoted while this member was the leader.
+        not_promoted: Number of rejected promotions, by reason.
     """
 
     _log = Logger()
@@ -98,18 +96,9 @@ class Membership:
         self.not_promoted: Counter[str] = Counter()
         peers.answers[PROMOTE] = self._answer_promote
 
-    # Called for clients.  Each returns a Deferred that fires once the change is in force here.
 
     def add(self, peer_urls: Sequence[str], learner: bool) -> tuple[Member, Deferred[None]]:
-        """
-        Add a member.
-
-        Returns:
-            The member, and a Deferred.
-
-        Raises:
-            EtcdError: The change is refused, now or when it is applied.
-        """
+        """Propose adding a member; return the new member and a Deferred for the outcome."""
         urls = tuple(sorted(peer_urls))
         number = member_id(urls, "", self._new_id())
         member = Member(number, urls, learner)
@@ -119,12 +108,7 @@ class Membership:
         return member, self._propose(kind, number, member.to_context())
 
     def remove(self, number: int) -> Deferred[None]:
-        """
-        Remove a member.
-
-        Raises:
-            EtcdError: It is refused, now or when it is applied.
-        """
+        """Propose removing a member from the cluster."""
         self._check_there(number)
         if self._strict:
             connected, steady = self._peers.connected(), self._steady()
@@ -132,26 +116,13 @@ class Membership:
         return self._propose(ConfChangeType.REMOVE_NODE, number, b"")
 
     def update(self, number: int, peer_urls: Sequence[str]) -> Deferred[None]:
-        """
-        Give a member other peer URLs.
-
-        Raises:
-            EtcdError: It is refused when it is applied.
-        """
+        """Propose changing a member's peer URLs."""
         self._check_there(number)
         member = Member(number, tuple(peer_urls))
         return self._propose(ConfChangeType.UPDATE_NODE, number, member.to_context())
 
     def promote(self, number: int) -> Deferred[list[Member]]:
-        """
-        Make a learner a voter; the leader knows whether it is ready.
-
-        Returns:
-            Fires with all members.
-
-        Raises:
-            EtcdError: It is refused, now or when it is applied.
-        """
+        """Ask the leader to promote a learner to a voter; fires with all members."""
         return self._peers.ask_leader(PROMOTE, number.to_bytes(8, "big"), ask_once=True).addCallback(_members)
 
     def _answer_promote(self, body: bytes) -> Deferred[bytes]:
@@ -184,15 +155,12 @@ class Membership:
         return _encoded(self._cluster.members)
 
     def _check_there(self, number: int) -> None:
-        """
-        Raises:
-            MemberNotFoundError: The id is 0, or that of a removed member: there will never be such a member.
-        """
+        """Raise `MemberNotFoundError` for an id that can never be valid: 0, or a removed member's."""
         if number == NOBODY or self._cluster.is_removed(number):
             raise MemberNotFoundError
 
     def _check(self, change: str, refusal: EtcdError | None) -> None:
-        """Raise a refusal, once the log has said which members are missing for a quorum."""
+        """Raise ``refusal``, if any, after logging which voters are unavailable."""
         if refusal is not None:
             steady = self._steady()
             missing = [voter for voter in self._cluster.voters if voter.id not in steady]
@@ -238,9 +206,9 @@ class Membership:
 
     def apply(self, change: ConfChange) -> None:
         """
-        Carry out a committed change, here and in raft, and report it to the client that asked for it.
+        Apply a committed membership change to the cluster state and to raft.
 
-        The client is told only once raft has advanced past this change, and takes the next one.
+        The client gets its response only once raft has advanced and accepts the next change.
         """
         before = self._cluster.member(change.node_id)
         refused = self._cluster.apply(change)
@@ -254,7 +222,6 @@ class Membership:
             self._node.when_advanced(lambda: done.callback(None) if result is None else done.errback(result))
 
     def _tell(self, change: ConfChange, before: Member | None) -> None:
-        """Log a change that was carried out."""
         ourselves = f"{self._id:x}"
         after = self._cluster.member(change.node_id)
         if before is None and after is not None:

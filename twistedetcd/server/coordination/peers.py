@@ -1,8 +1,7 @@
 """
-Carries raft's messages to and from the other members, and questions that members ask each other.
+Exchange of raft messages and peer RPCs with the other members.
 
-Raft's messages go through the transport as they are.  Only a snapshot does not: raft announces it, and the
-image sent is that of the store at that moment.
+Raft messages are sent unchanged, except that a snapshot message gets a fresh database snapshot.
 """
 
 from __future__ import annotations
@@ -51,12 +50,12 @@ from twistedetcd.server.storage.snapshot_stats import SnapshotStats
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.util.log_events import log_event, seconds
 
-SNAPSHOTS_MAX = 16  # on their way to others at the same time
-AGAIN_SECONDS = 0.5  # after which a member that did not take a snapshot gets the next one,
-AGAIN_SECONDS_MAX = 5.0  # doubled after each one that it does not take, up to this
-CATCH_UP_SECONDS = 30.0  # for a member that got one, before it must have asked for what comes after it
-QUESTIONS_MAX = 1000  # of this member that wait for a leader to ask
-ASK_SECONDS = 1.0  # how long one member may take to answer, before the leader of that moment is asked
+SNAPSHOTS_MAX = 16  # concurrent outgoing snapshots
+AGAIN_SECONDS = 0.5  # initial backoff after a failed snapshot transfer
+AGAIN_SECONDS_MAX = 5.0  # the backoff doubles up to this limit
+CATCH_UP_SECONDS = 30.0  # how long the entries after a sent snapshot are retained
+QUESTIONS_MAX = 1000  # concurrent peer RPCs to the leader
+ASK_SECONDS = 1.0  # timeout per attempt, before retrying with the current leader
 ASK_AGAIN_SECONDS = 0.05
 _AGAIN = {
     error.message
@@ -64,37 +63,30 @@ _AGAIN = {
 }
 
 PASSED_ON = frozenset({MessageType.PROP, MessageType.READ_INDEX, MessageType.TRANSFER_LEADER})
-"""What a follower sends on to the leader in the name of the member that it has it from."""
+"""Message types that a follower forwards to the leader with the original sender's id."""
 
 LEAVING = "leaving"
-"""Tells a member that the one that asks is about to stop.  Members of the first release do not know it."""
+"""The peer RPC that announces the sender's shutdown. The first release does not support it."""
 
 Answer = Callable[[bytes], Deferred[bytes]]
-"""Answers another member's question; raises `EtcdError`, or fails with it, to refuse."""
+"""Handles a peer RPC; rejects it by raising or failing with `EtcdError`."""
 
 
 @implementer(IRaftReceiver)
 class Peers:
     """
-    Connects one member with the others.
+    Connects the raft node and the peer RPC handlers to the transport.
 
     Args:
-        clock: For asking again.
-        transport: Carries the messages.
-        ourselves: This member's id.
-        cluster_id: The cluster's.
-        cluster: The members.
-        wake: Makes sure that what was told to raft is acted upon before this reactor turn ends.
-        hurry: The same for what other members wait for: at once, if that is of use.
-        exchange: Takes and receives database snapshots.
-        lead: Returns the leader's id, 0 for no leader.
-        removed: Called when another member says that this one was removed.
-        vet: Returns a forwarded proposal as it may enter the log, or ``None`` to drop it.
-        request_timeout_seconds: How long the leader is asked.
+        wake: Schedules a raft flush for the end of this reactor turn.
+        hurry: Like ``wake``, but may flush immediately, because a peer is waiting.
+        lead: Returns the leader's id, or 0.
+        removed: Called when a peer reports that this member was removed.
+        validate: Returns a forwarded proposal as it may enter the log, or ``None`` to drop it.
 
     Attributes:
-        answers: Answers the questions of other members, by kind.
-        sent: The stores sent to other members, by their ids.
+        answers: The peer RPC handlers, by kind.
+        sent: Statistics of outgoing snapshots, by member id.
     """
 
     _log = Logger()
@@ -134,15 +126,15 @@ class Peers:
         self._shipped_since: dict[int, float] = {}
         self._shipped_at = -inf
         self._not_taken: dict[int, tuple[float, float]] = {}
-        """Members that did not take the last snapshot: until when they get no other, and the last pause."""
+        """For members whose last snapshot transfer failed: the earliest retry time and the backoff."""
         self._asking = 0
         self._leaving: dict[int, float] = {}
-        """Members that said that they stop, and since when each had been connected then."""
+        """For members that announced their shutdown: when their connection was established."""
         self._is_leaving = False
         self._stopped = False
         self.answers: dict[str, Answer] = {}
 
-    # Life.
+    # Lifecycle.
 
     def start(self, node: RaftNode) -> None:
         """Start listening and dialing, and deliver the received messages to ``node``."""
@@ -157,17 +149,16 @@ class Peers:
 
     def leave(self) -> None:
         """
-        Tell the other members that this one is about to stop.
+        Announce this member's shutdown to its peers.
 
-        It still answers its clients, which may take seconds, and meanwhile stays connected.  But no change of
-        membership may count on it for a quorum any more.
+        It stays connected while draining clients, but membership changes must not count it towards a quorum.
         """
         self._is_leaving = True
         for number in () if self._stopped else self._known:
             self.ask(number, LEAVING, b"", ASK_SECONDS).addErrback(lambda failure: failure.trap(EtcdError))
 
     def members_changed(self) -> None:
-        """Tell the transport of members that are new, removed, or at other URLs."""
+        """Update the transport's peers to match the membership."""
         members: Mapping[int, Member] = {
             one.id: one for one in self._cluster.members if one.id != self.member_id
         }
@@ -176,20 +167,20 @@ class Peers:
             self._not_taken.pop(number, None)
             self._transport.remove_peer(number)
         for number, member in members.items():
-            # One without any stays where it was.  The first release took such an update, so logs may have it.
+            # Ignore an update to no URLs: the first release accepted those, so a WAL may contain one.
             if member.peer_urls and self._known.get(number) != member.peer_urls:
                 self._known[number] = member.peer_urls
                 self._transport.add_peer(number, member.peer_urls)
 
     def statistics(self) -> Mapping[int, PeerStatistics]:
-        """As `IPeerObservatory.statistics`; empty for a transport that does not count."""
+        """Return the transport's statistics by peer; empty if it collects none."""
         if not IPeerObservatory.providedBy(self._transport):
             return {}
         found: Mapping[int, PeerStatistics] = self._transport.statistics()
         return found
 
     def active_since(self, member: int) -> float | None:
-        """As `IPeerTransport.active_since`."""
+        """Return when a member connected, or ``None`` if it is disconnected."""
         since: float | None = self._transport.active_since(member)
         return since
 
@@ -199,29 +190,24 @@ class Peers:
         return None if since is None or since == self._leaving.get(member) else since
 
     def connected(self, since: float = inf) -> set[int]:
-        """
-        This member, and those that it is connected to, without those that are about to stop.
-
-        Args:
-            since: Only those that it has been connected to from then on, without a break.
-        """
+        """Return this member and the peers continuously connected since ``since``, except stopping ones."""
         others = {number: self.staying_since(number) for number in self._known}
         found = {number for number, at in others.items() if at is not None and at <= since}
         return found if self._is_leaving else {self.member_id, *found}
 
     @property
     def shipping(self) -> bool:
-        """See `twistedetcd.server.consensus.raftnode.Peers`."""
+        """Whether a snapshot is being sent, or its receiver may still be catching up."""
         return self._sending > 0 or self._clock.seconds() - self._shipped_at < CATCH_UP_SECONDS
 
-    # Messages of raft.
+    # Outgoing raft messages.
 
     def send(self, messages: Sequence[Message]) -> None:
         """
-        See `twistedetcd.server.consensus.raftnode.Peers`; messages to removed members are dropped.
+        Send raft messages, dropping those addressed to removed members.
 
-        Messages to unknown members are not: if this member has just joined, or was away, these may be members
-        that it has not heard of yet, even the leader.  The transport knows whether they talk to this one.
+        Unknown recipients are left to the transport: a new or lagging member may not know even the leader
+        yet.
         """
         known, removed = self._known, self._cluster.is_removed
         for message in messages:
@@ -296,7 +282,7 @@ class Peers:
             self._node.report_snapshot(member, delivered=delivered)
             self._wake()
 
-    # Messages of the other members.
+    # Incoming raft messages.
 
     def admit(self, sender: int) -> None:
         """See `IRaftReceiver.admit`."""
@@ -307,12 +293,12 @@ class Peers:
         """See `IRaftReceiver.receive`."""
         if self._cluster.is_removed(message.sender):
             if message.type in PASSED_ON:
-                return  # a member that sent it on would take itself for the removed one
+                return  # an error would make the forwarding member believe that it was removed
             raise MemberRemovedError
         if message.to != self.member_id:
             self._log.warn("Dropped a message for member {to}, which is not this one", to=f"{message.to:x}")
             return
-        # These senders are a member's own threads to raft; and a snapshot counts only once its image is here.
+        # Raft reserves these sender ids for local use, and a snapshot must come with its data.
         if message.sender in (APPEND_THREAD, APPLY_THREAD) or message.type is MessageType.SNAP:
             self._log.warn("Dropped a {kind} that no member sends", kind=message.type.name)
             return
@@ -362,7 +348,7 @@ class Peers:
         if not self._stopped:
             self._told_removed()
 
-    # Questions.
+    # Peer RPCs.
 
     def answer(self, sender: int, kind: str, body: bytes) -> Deferred[bytes]:
         """See `IRaftReceiver.answer`."""
@@ -382,7 +368,7 @@ class Peers:
             return fail(error)
 
     def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
-        """As `IPeerTransport.ask`; a question to this very member is answered here."""
+        """Send a peer RPC to a member, handling it locally if that is this member."""
         if member == self.member_id:
             return self.answer(member, kind, body)
         asked: Deferred[bytes] = self._transport.ask(member, kind, body, timeout_seconds)
@@ -390,16 +376,13 @@ class Peers:
 
     def ask_leader(self, kind: str, body: bytes, ask_once: bool = False) -> Deferred[bytes]:
         """
-        Ask the leader; again while there is none, or the member asked does not lead or cannot be reached.
+        Send a peer RPC to the leader, retrying while the leader is unknown, deposed or unreachable.
 
-        Args:
-            kind: As for `ask`.
-            body: Likewise.
-            ask_once: Do not ask again after a timeout: what was asked for may have been done.
+        ``ask_once`` prevents a retry after a timeout, when the RPC may already have taken effect.
 
         Raises:
-            EtcdError: The leader's refusal; `NoLeaderError` or `TimeoutError` if none could be asked.
-            TooManyRequestsError: Too many questions wait already.
+            EtcdError: The leader's error; `NoLeaderError` or `TimeoutError` if no leader was reached.
+            TooManyRequestsError: Too many RPCs are in flight.
         """
         if self._asking >= QUESTIONS_MAX:
             return fail(TooManyRequestsError())
@@ -434,12 +417,7 @@ class Peers:
 
 
 def read_number(data: bytes) -> int:
-    """
-    Read an unsigned number in a question or an answer.
-
-    Raises:
-        BadAnswerError: ``data`` does not have eight bytes.
-    """
+    """Decode an eight-byte unsigned integer from a peer RPC; raise `BadAnswerError` for other lengths."""
     if len(data) != 8:
         raise BadAnswerError
     return int.from_bytes(data, "big")

@@ -1,4 +1,4 @@
-"""Publishes a member's name and client URLs through the log, which tells the others that it has started."""
+"""Publishes a member's name and client URLs through raft, which marks the member as started."""
 
 from __future__ import annotations
 
@@ -16,23 +16,11 @@ from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
 
 AGAIN_SECONDS = 1.0
-"""
-The pause before the attributes are proposed again, since a proposal may get lost; doubled each time.
-
-It is doubled because a member that takes in a large store cannot see for minutes that they were applied.
-"""
+"""Initial delay before proposing again. It doubles, because installing a snapshot can take minutes."""
 
 
 class AttributePublisher:
-    """
-    Proposes one member's attributes until they are applied.
-
-    Args:
-        clock: For trying again.
-        identity: The member.
-        cluster: The members as they are known.
-        propose: Proposes a request of the member's own, whether or not there is a leader.
-    """
+    """Proposes this member's name and client URLs until they are applied."""
 
     _log = Logger()
 
@@ -53,12 +41,12 @@ class AttributePublisher:
 
     @property
     def done(self) -> bool:
-        """Whether the cluster has these attributes."""
+        """Whether the cluster state has this member's current name and client URLs."""
         known = self._cluster.member(self._identity.id)
         return known is not None and known[3:] == self._identity[3:]
 
     def start(self) -> None:
-        """Propose the attributes, and again until they are applied."""
+        """Propose the member's attributes, retrying with backoff until they are applied."""
         self._timer = None
         if self.done:
             return
@@ -70,20 +58,20 @@ class AttributePublisher:
         self._propose(kinds.CLUSTER_MEMBER_ATTR_SET, attributes, self)
 
     def lead_changed(self) -> None:
-        """Propose again soon: what was sent to the old leader may be lost."""
+        """Reset the backoff, because a proposal sent to the previous leader may be lost."""
         self._pause_seconds = AGAIN_SECONDS
         if self._timer is not None:
             self._timer.reset(AGAIN_SECONDS)
 
     def stop(self) -> None:
-        """Propose nothing more."""
+        """Stop retrying the proposal."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def reply(self, message: bytes) -> None:
-        """See `Waiter`.  The request may have changed nothing, if the member was removed; `done` tells."""
+        """Log the first successful publication. A removed member's request succeeds without effect."""
         if self.done and not self._told:
             self._told = True
             log_event(
@@ -95,6 +83,6 @@ class AttributePublisher:
             )
 
     def fail(self, code: Code, message: str) -> None:
-        """See `Waiter`."""
+        """Log a failed attempt to publish the member's attributes."""
         if not self._stopped and not self.done:
             self._log.warn("Could not publish what this member is called: {reason}", reason=message)

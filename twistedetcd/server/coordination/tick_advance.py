@@ -1,8 +1,8 @@
 """
-Shortens a starting member's first wait for a leader: if there were one, it would have been heard by now.
+Shortens a starting member's first election timeout to two ticks, like etcd's ``adjustTicks``.
 
-As upstream's ``adjustTicks``: once more than one other member is heard, all but two ticks of the first wait
-are left out.  A member that hears no other, or only one, could not tell a leader's silence from its own.
+This requires two connected peers: with fewer, the member cannot distinguish a missing leader from its own
+isolation.
 """
 
 from __future__ import annotations
@@ -12,21 +12,13 @@ from collections.abc import Callable
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 LOOK_SECONDS = 0.05
-"""How often to look for other members,"""
+"""Interval between checks for connected peers."""
 LOOK_SECONDS_MAX = 5.0
-"""and for how long."""
+"""Time after which the checks for connected peers stop."""
 
 
 class TickAdvance:
-    """
-    Looks until other members are heard, or a leader is known.
-
-    Args:
-        clock: For looking again.
-        heard: How many other members are heard.
-        led: Whether a leader is known.
-        hasten: Shortens the wait.
-    """
+    """Calls ``hasten`` once ``heard`` counts two connected peers, unless ``led`` reports a leader first."""
 
     def __init__(
         self,
@@ -43,12 +35,12 @@ class TickAdvance:
         self._timer: IDelayedCall | None = None
 
     def start(self) -> None:
-        """Begin to look; called when the member has started."""
+        """Start polling for connected peers."""
         self._until = self._clock.seconds() + LOOK_SECONDS_MAX
         self._timer = self._clock.callLater(LOOK_SECONDS, self._look)
 
     def stop(self) -> None:
-        """Stop looking."""
+        """Stop polling for connected peers."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

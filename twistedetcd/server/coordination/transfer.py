@@ -1,4 +1,4 @@
-"""Hands over leadership: because a client asks for it, or because the leader stops."""
+"""Leadership transfer, on a client's request or at shutdown."""
 
 from __future__ import annotations
 
@@ -13,26 +13,14 @@ from twistedetcd.errors import BadLeaderTransfereeError, NotLeaderError, Transfe
 from twistedetcd.server.consensus.raftnode import RaftNode
 
 AGAIN_SECONDS = 0.1
-"""A leader that stops looks this often whether the member that it hands over to is still there."""
+"""Interval at which a stopping leader checks that the transferee is still connected."""
 LINGER_SECONDS = 0.2
-"""
-So long it still passes on requests after that.  Others send it theirs until they hear of the next leader, and
-clients would wait for the lost ones until their time is up.
-"""
+"""How long a former leader keeps forwarding proposals from peers that do not know the new leader yet."""
 _NOBODY = -1
 
 
 class LeadershipTransfer:
-    """
-    Hands over one member's leadership.
-
-    Args:
-        clock: For the time limit.
-        cluster: The members.
-        ourselves: This member's id.
-        active_since: Since when a member has been connected; ``None`` if it is not now.
-        wake: Makes sure that what was asked of raft is done before this reactor turn ends.
-    """
+    """Transfers this member's leadership and waits for the outcome."""
 
     def __init__(
         self,
@@ -52,15 +40,12 @@ class LeadershipTransfer:
 
     def move(self, node: RaftNode, to: int, timeout_seconds: float) -> Deferred[None]:
         """
-        Hand over to a member.
-
-        Returns:
-            Fires once this member knows that the other one leads.
+        Transfer leadership to a member; fires once that member is known to be the leader.
 
         Raises:
-            NotLeaderError: This member does not lead.
+            NotLeaderError: This member is not the leader.
             BadLeaderTransfereeError: There is no such voter.
-            TransferTooSlowError: The other member did not lead in time.
+            TransferTooSlowError: The transfer timed out.
         """
         if not node.is_leader:
             return fail(NotLeaderError())
@@ -82,12 +67,9 @@ class LeadershipTransfer:
 
     def transfer_before_stop(self, node: RaftNode, timeout_seconds: float) -> Deferred[None]:
         """
-        Hand over to the voter that has been connected for longest, if there is one and this member leads.
+        Transfer leadership, if held, to the longest-connected voter; try the next if it disconnects.
 
-        If that one disconnects meanwhile, as when all are stopped one after the other, the next one is asked.
-
-        Returns:
-            Fires `LINGER_SECONDS` after another one leads, or when the time is up or no voter is connected.
+        Fires `LINGER_SECONDS` after the transfer, on timeout, or when no voter is connected.
         """
         return Deferred.fromCoroutine(self._hand_over(node, self._clock.seconds() + timeout_seconds))
 
@@ -108,7 +90,7 @@ class LeadershipTransfer:
                 await self._wait_for(_NOBODY, LINGER_SECONDS)
 
     def lead_changed(self, lead: int) -> None:
-        """Finish the transfers to a member that leads now."""
+        """Complete the pending transfers to the new leader."""
         for waiting in [waiting for waiting in self._waiting if waiting[0] == lead]:
             self._waiting.remove(waiting)
             waiting[2].cancel()
@@ -119,7 +101,7 @@ class LeadershipTransfer:
         done.errback(TransferTooSlowError())
 
     def stop(self) -> None:
-        """Fail the transfers under way, since the member stops."""
+        """Fail the leadership transfers in flight, for shutdown."""
         self._stopped = True
         waiting, self._waiting = self._waiting, []
         for _, done, timer in waiting:

@@ -1,9 +1,8 @@
 """
-The leader has the members agree on the cluster version: the lowest version that all of them know.  Each
-member logs how it changes.
+Negotiation of the cluster version: the lowest server version among the members.
 
-While the cluster is being downgraded it is the version before that, so that members can be replaced by
-members of that version; once all are, the downgrade is over.
+During a downgrade the cluster version is the target version, so that older servers can replace the members.
+The downgrade ends once all are replaced.
 """
 
 from __future__ import annotations
@@ -29,21 +28,16 @@ from twistedetcd.util.log_events import log_event
 LOOK_SECONDS = 4.0
 ANSWER_SECONDS = 1.0
 VERSION = "version"
-"""Asks a member for the version of its server; answered as text."""
+"""The peer RPC that returns a member's server version, as text."""
 
 
 class Versions:
     """
-    The leader's part in the cluster version.
+    Polls the members' versions from the leader, and proposes the cluster version.
 
     Args:
-        clock: For looking at intervals.
-        cluster: The members, and the version that they agreed on.
-        ourselves: This member's id.
-        own: The version of its server.
-        peers: Asks the other members.
-        propose: Proposes a request if this member leads; raises `EtcdError` if not.
-        downgrade_seconds: How often to look whether a downgrade is over, at most; 0 for never.
+        own: This server's version.
+        downgrade_seconds: Minimum interval between checks for a finished downgrade; 0 disables them.
     """
 
     _log = Logger()
@@ -67,12 +61,12 @@ class Versions:
         self._downgrade_seconds = downgrade_seconds
         self._downgrade_due = 0.0 if downgrade_seconds else inf
         self._timer: IDelayedCall | None = None
-        self._term = 0  # of office: answers to questions of an earlier one are ignored
+        self._term = 0  # incremented on role changes, to ignore stale responses
         self._known = (cluster.version, cluster.downgrade)
         peers.answers[VERSION] = lambda body: succeed(own.encode())
 
     def applied(self) -> None:
-        """Log it if entries that were applied have changed the version."""
+        """Log any change of the cluster version or downgrade target."""
         known, cluster = self._known, self._cluster
         if known == (cluster.version, cluster.downgrade):
             return
@@ -91,13 +85,13 @@ class Versions:
             log_event(self._log.info, "the downgrade was cancelled", target_version=target)
 
     def lead(self) -> None:
-        """Begin, since the member leads."""
+        """Start polling the members' versions; called on becoming leader."""
         self._term += 1
         if self._timer is None:
             self._look()
 
     def stop(self) -> None:
-        """Stop, since the member does not lead, or not any more."""
+        """Stop polling the members' versions and ignore outstanding responses."""
         self._term += 1
         if self._timer is not None:
             self._timer.cancel()
@@ -132,7 +126,7 @@ class Versions:
                 self._want(kinds.DOWNGRADE_INFO_SET, DowngradeInfoSetRequest(enabled=False))
 
     def _want(self, kind: str, request: Any) -> None:
-        """Propose a request; if that is refused, the next look proposes it again."""
+        """Propose a request; the next poll retries it if it is rejected."""
         try:
             self._propose(kind, request, None)
         except EtcdError as error:

@@ -1,8 +1,8 @@
 """
-Compacts by itself: all that is older than some time, or all but the last revisions.
+Automatic compaction, in periodic or revision mode.
 
-Every member notes how the revision grows, so that a new leader knows it; only the leader compacts.  Intervals
-and retention are etcd's, which clients' histories depend on.
+Only the leader compacts, but every member samples the revision in case it is elected. Intervals and retention
+match etcd's, because clients depend on the available history.
 """
 
 from __future__ import annotations
@@ -25,26 +25,18 @@ REVISION_LOOK_SECONDS = 300.0
 INTERVAL_SECONDS_MAX = 3600.0
 """The longest time between two compactions."""
 LOOKS = 10
-"""How often the revision is noted in that time."""
+"""Number of revision samples per compaction interval."""
 
 
 class Retention(NamedTuple):
-    """What stays: the changes of so many seconds, or so many revisions.  One of the two is 0."""
+    """The history to keep, in either seconds or revisions; the other field is 0."""
 
     seconds: float = 0.0
     revisions: int = 0
 
 
 class AutoCompaction:
-    """
-    One member's part in it.
-
-    Args:
-        clock: For looking at intervals.
-        retention: What stays.
-        revision: Returns the store's revision.
-        propose: Proposes a request if this member leads; raises `EtcdError` if not.
-    """
+    """Periodically proposes compacting the history that exceeds the retention."""
 
     _log = Logger()
 
@@ -70,12 +62,12 @@ class AutoCompaction:
         self._noted: deque[int] = deque(maxlen=kept)
 
     def start(self) -> None:
-        """Begin to look."""
+        """Start sampling the revision and compacting."""
         self._due = self._clock.seconds() + self._retention.seconds
         self._note()
 
     def stop(self) -> None:
-        """Look no more."""
+        """Cancel the auto-compaction timer."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -98,34 +90,32 @@ class AutoCompaction:
         try:
             self._propose(kinds.COMPACTION, request, _Compacted(self, revision))
         except EtcdError:
-            return  # another member leads, or this one has too much to do: at the next look
+            return  # not the leader, or overloaded: retry at the next poll
         log_event(self._log.info, "starting auto compaction", revision=revision)
 
     def done(self, revision: int) -> None:
-        """Note that a revision is compacted."""
+        """Record and log a successful compaction."""
         self._last = revision
         self._due = self._clock.seconds() + self._interval
         log_event(self._log.info, "completed auto compaction", revision=revision)
 
     def failed(self, revision: int, reason: str) -> None:
-        """Note that a revision is not compacted; the next look tries again."""
+        """Log a failed compaction, which the next poll retries."""
         log_event(self._log.warn, "failed auto compaction", revision=revision, error=reason)
 
 
 class _Compacted:
-    """Waits for a compaction."""
+    """A `Waiter` that reports a compaction's outcome to `AutoCompaction`."""
 
     def __init__(self, owner: AutoCompaction, revision: int) -> None:
         self._owner = owner
         self._revision = revision
 
     def reply(self, message: bytes) -> None:
-        """See `Waiter`."""
         self._owner.done(self._revision)
 
     def fail(self, code: Code, message: str) -> None:
-        """See `Waiter`."""
-        if message == CompactedError.message:  # a client did it
+        if message == CompactedError.message:  # a client has already compacted this revision
             self._owner.done(self._revision)
         else:
             self._owner.failed(self._revision, message)

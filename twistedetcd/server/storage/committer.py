@@ -1,8 +1,8 @@
 """
-Moves pending writes into the engine, in the background.
+Commits buffered writes to the backend in the background, one batch at a time.
 
-One batch at a time.  The consistent index goes into a batch when that is sealed, never later: after a crash
-the log is replayed from exactly there, and every entry is applied once.
+The consistent index is added to a batch when it is sealed, never later. After a crash the WAL is replayed
+from that index, so every entry is applied exactly once.
 """
 
 from __future__ import annotations
@@ -17,26 +17,21 @@ from twistedetcd.interfaces import IBackend, RunInThread
 from twistedetcd.mvcc.pending import Pending, Values
 from twistedetcd.util.statistics import disk_times
 
-BUSY_OPERATIONS = 20_000  # a larger batch keeps the disk busy; for less, a sync in a thread costs more time
+BUSY_OPERATIONS = 20_000  # batch size above which WAL fsyncs are worth moving to a thread
 
 
 class Committer:
     """
-    Seals the open batch every ``interval_seconds``, or when it has ``operations_max`` writes.
+    Commits the open batch every ``interval_seconds``, or when it has ``operations_max`` writes.
 
     Args:
-        clock: For the interval.
-        pending: The overlay.
-        backend: Where its batches go.
-        run_in_writer: Runs a write on the one writer thread.
-        stamp: Puts the consistent index, its term and the configuration into the open batch; called between
-            two entries only.
-        failed: Called when the engine refused a batch; the member must stop.
+        stamp: Writes the consistent index to the open batch; called only between entries.
+        failed: Called when a commit fails; the member must stop.
 
     Attributes:
-        busy: Whether a batch is being written that is so large that it slows down other users of the disk.
-        times: How long the engine took for the batches.
-        on_committed: Called when the engine has a batch.
+        busy: Whether the batch being written is large enough to slow down other disk I/O.
+        times: Commit latency.
+        on_committed: Called after each commit.
     """
 
     def __init__(
@@ -66,12 +61,12 @@ class Committer:
         self._began = 0.0
         self.times = disk_times()
         self.on_committed: list[Callable[[], None]] = []
-        # What waits for the batch on its way, and what for the one after it.
+        # Waiters for the batch in flight, and for the next batch.
         self._waiting: list[Deferred[None]] = []
         self._waiting_next: list[Deferred[None]] = []
 
     def start(self) -> None:
-        """Begin to commit at intervals."""
+        """Start the periodic commit timer."""
         self._timer = self._clock.callLater(self._interval_seconds, self._interval)
 
     def _interval(self) -> None:
@@ -79,23 +74,16 @@ class Committer:
         self._seal()
 
     def check(self) -> None:
-        """Seal if the open batch is full.  Call at the end of a turn."""
+        """Commit the open batch if it is full. Call at the end of a reactor turn."""
         if self._pending.operations >= self._operations_max:
             self._seal()
 
     def flush(self, mark: bool = False) -> Deferred[None]:
         """
-        Commit all that is pending now.
+        Commit all buffered writes; fires once they are durable, or with the failure passed to `abort`.
 
-        Args:
-            mark: Commit the consistent index also when nothing else is pending: entries may have been applied
-                that change nothing.  Only between two entries.
-
-        Returns:
-            Fires once it is durable.
-
-        Raises:
-            Exception: What `give_up` was given, before this call or before the commit.
+        ``mark`` commits the consistent index even if the applied entries wrote nothing. Use it only between
+        entries.
         """
         if self._given_up is not None:
             return fail(self._given_up)
@@ -104,7 +92,7 @@ class Committer:
         if not self._pending.operations and not self._writing:
             return succeed(None)
         done: Deferred[None] = Deferred()
-        # The batch on its way was sealed before this call.
+        # The batch in flight lacks any writes buffered since it was sealed.
         (self._waiting_next if self._pending.operations else self._waiting).append(done)
         self._seal()
         return done
@@ -133,29 +121,21 @@ class Committer:
             told()
         waiting, self._waiting = self._waiting, []
         for done in waiting:
-            done.callback(None)  # which may close the engine
+            done.callback(None)  # may close the backend
         if self._waiting_next:
             self._seal()
         else:
             self.check()
 
     def hold(self) -> Deferred[None]:
-        """
-        Commit what is pending, and seal nothing more until `resume`, since ``Exchange`` writes to the engine.
-
-        Returns:
-            Fires once the engine is at rest.
-
-        Raises:
-            Exception: As `flush`.
-        """
+        """Flush, then suspend commits until `resume`; fires once the caller may write to the backend."""
         return self.flush().addCallback(self._hold)
 
     def _hold(self, _: None) -> None:
         self._held = True
 
     def resume(self) -> None:
-        """Seal batches again; what was pending may have been dropped meanwhile."""
+        """Resume commits after `hold`. The buffered writes may have been discarded meanwhile."""
         self._held = False
         if self._waiting_next and not self._pending.operations:
             waiting, self._waiting_next = self._waiting_next, []
@@ -173,9 +153,9 @@ class Committer:
 
     def give_up(self, failure: Failure) -> None:
         """
-        Seal nothing more: the open batch may hold half of an entry, or follow one that was lost.
+        Stop committing, because the open batch may hold part of an entry or follow a lost batch.
 
-        A batch on its way is finished; what waits for the next one fails.
+        A batch in flight completes; waiters for the next one get ``failure``.
         """
         if self._given_up is None:
             self._given_up = failure
@@ -186,10 +166,10 @@ class Committer:
 
     def stop(self) -> Deferred[None]:
         """
-        Commit what is left, unless given up; fires once the engine is at rest, for good.
+        Commit the remaining writes unless aborted; fires once the backend is idle.
 
         Raises:
-            BackendError: The engine refused what was left.
+            BackendError: The final commit failed.
         """
         self._cancel_timer()
         if self._given_up is None:
@@ -207,6 +187,6 @@ class Committer:
 
 
 def _free(parts: list[Values]) -> None:
-    """Forget a large batch part by part: to free a million records in one go takes 35 ms."""
+    """Free a large batch incrementally: freeing a million records at once takes 35 ms."""
     while parts:
         parts.pop()

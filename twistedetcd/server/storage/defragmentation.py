@@ -1,9 +1,9 @@
 """
-Copies a store into a new engine, without the room that old content has left, while the member goes on.
+Online defragmentation: copies the store into a new backend while the member keeps serving.
 
-1. All that the engine has is copied from a view, slice by slice; what is written meanwhile is noted.
-2. That is written to the copy, too, until little is left.
-3. For a moment nothing goes into the engine: the copy gets the rest, and takes its place.
+1. Copy a read transaction in slices, recording concurrent writes.
+2. Replay those writes to the copy until few remain.
+3. Suspend commits, replay the rest, and switch to the copy.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from twistedetcd.util.log_events import log_event, seconds
 SLICE_KEYS = 1000
 SLICE_BYTES = 512 * 1024
 BEHIND_BYTES_MAX = 256 * 1024 * 1024
-"""How much may be written while a copy is made: it is kept in memory."""
+"""Maximum size of the concurrent writes buffered in memory during the copy."""
 BEHIND_BYTES_FEW = 1024 * 1024
-"""With so much left, the rest is written while the engine rests."""
+"""Backlog size below which commits are suspended for the switch to the copy."""
 
 
 class Replaceable(Protocol):
@@ -47,45 +47,35 @@ class Replaceable(Protocol):
 
 
 class Replacement(Protocol):
-    """A new, empty engine; see `twistedetcd.startup.backend_selection.Replacement`.  All of this blocks."""
+    """A new backend, as `twistedetcd.startup.backend_selection.Replacement`. All methods block."""
 
     def open(self) -> IBackend:
-        """Open it."""
+        """Create and open the empty backend."""
 
     def put_in_place(self) -> None:
         """
-        Have the next start find it.
+        Make the new backend the one that a restart opens.
 
         Raises:
-            OSError: The disk refused; the next start finds the old one.
-            StoreInDoubtError: It may find either.
+            OSError: The switch failed; a restart opens the old backend.
+            StoreInDoubtError: A restart may open either backend.
         """
 
     def remove_old(self) -> None:
-        """Remove the files of the one before."""
+        """Remove the old backend's files."""
 
     def discard(self) -> None:
-        """Remove its own."""
+        """Remove the new backend's files."""
 
 
 class Defragmentation:
     """
-    One member's.
+    Defragments a running member's backend.
 
     Args:
-        backend: The engine.
-        pending: The overlay over it.
-        committer: Moves writes into it.
-        compacted: Fires once no compaction is running.
-        replacement: Makes a new engine.
-        alone: Runs what must not happen while a whole store comes or goes.
-        run_in_writer: The engine's thread.
-        run_in_worker: Another one.
-        now: The clock.
-        failed: Called when neither of the two engines may be used any more; the member must stop.
-
-    Attributes:
-        running: Whether a copy is made.
+        compacted: Waits until no compaction is running.
+        exclusive: Runs a function while no database snapshot is being opened or installed.
+        failed: Called when neither backend is safe to use; the member must stop.
     """
 
     _log = Logger()
@@ -119,12 +109,12 @@ class Defragmentation:
 
     def run(self) -> Deferred[None]:
         """
-        Defragment the store; while that is done already, wait for its end.
+        Defragment the backend, or wait for the defragmentation in progress.
 
         Raises:
-            DefragmentationError: More was written meanwhile than can be kept.
-            StoppedError: The member stops.
-            BackendError: One of the engines refused.
+            DefragmentationError: Concurrent writes exceeded `BEHIND_BYTES_MAX`.
+            StoppedError: The member is stopping.
+            BackendError: The old or the new backend failed.
         """
         done: Deferred[None] = Deferred()
         self._waiting.append(done)
@@ -134,13 +124,13 @@ class Defragmentation:
         return done
 
     def stop(self) -> Deferred[None]:
-        """Give it up, before the next slice; fires once nothing of it runs any more."""
+        """Abort defragmentation before its next slice; fires once it has stopped."""
         self._stopped = True
         if not self.running:
             return succeed(None)
         ended: Deferred[None] = Deferred()
         self._waiting.append(ended)
-        return ended.addErrback(lambda _: None)  # `run` has told
+        return ended.addErrback(lambda _: None)  # `run` reports the failure
 
     def _ended(self, result: Any) -> None:
         self.running = False
@@ -178,7 +168,7 @@ class Defragmentation:
         return self._committer.hold().addCallback(self._look)
 
     def _look(self, _: None) -> IReadTransaction:
-        """A view of all that the engine has, which rests; what comes after is noted."""
+        """Open a read transaction on the idle backend, and start recording later writes."""
         view = self._backend.read()
         self._backend.note()
         self._noted_to = self._pending.written_bytes
@@ -200,7 +190,7 @@ class Defragmentation:
             raise DefragmentationError
 
     async def _catch_up(self, engine: IBackend) -> None:
-        """Write to the copy what was written to the engine since the last time."""
+        """Replay the recorded writes to the copy."""
         self._noted_to = self._pending.written_bytes - self._pending.bytes
         for batch in await self._run_in_writer(self._backend.noted):
             await self._run_in_worker(partial(engine.write, batch))
@@ -215,7 +205,7 @@ class Defragmentation:
             self._backend.replace(engine, lambda: self._remove(old, replacement))
             self._pending.renew()
         except StoreInDoubtError:
-            self._failed(Failure())  # before anything is written to one of them alone
+            self._failed(Failure())  # before a write reaches only one of the backends
             raise
         finally:
             self._committer.resume()
@@ -233,7 +223,7 @@ class Defragmentation:
 
 
 def slices_of(view: IReadTransaction) -> Iterator[Batch]:
-    """All that a view has, in batches that take a moment each."""
+    """Yield the whole content of a read transaction in small batches."""
     for bucket in view.buckets():
         batch: dict[bytes, bytes | None] = {}
         size = 0
@@ -243,7 +233,7 @@ def slices_of(view: IReadTransaction) -> Iterator[Batch]:
             if len(batch) == SLICE_KEYS or size >= SLICE_BYTES:
                 yield {bucket: batch}
                 batch, size = {}, 0
-        yield {bucket: batch}  # also if it is empty: the copy has the same buckets
+        yield {bucket: batch}  # even if empty, so that the copy has every bucket
 
 
 def _give_up(engine: IBackend | None, replacement: Replacement) -> None:

@@ -1,4 +1,4 @@
-"""How much a member's store may still grow."""
+"""Enforcement of the backend quota and the request size limit."""
 
 from __future__ import annotations
 
@@ -11,22 +11,18 @@ from twistedetcd.errors import NoSpaceError, RequestTooLargeError
 
 class Quota:
     """
-    The quota of one member's store.
+    Tracks the space left under the backend quota, measured after each commit.
 
-    The store is measured when a batch has gone into the engine.  What is free in the engine's file does not
-    count, since the next writes use it: so a compaction makes room, without a defragmentation.
+    Free pages do not count as used, so compaction frees space without defragmentation.
 
     Args:
-        bytes_max: The quota; ``None`` for none.
-        request_bytes_max: The largest entry, whatever room there is.
-        size: Measures the store, in bytes.
-        stated: What clients are told of the quota; 0 for ``bytes_max``.
+        bytes_max: The quota; ``None`` disables it.
+        stated: The quota reported to clients; 0 for ``bytes_max``.
 
     Attributes:
-        stated: The same.
-        entry_bytes_max: An entry up to this length fits, whatever is in it; all others are for `check`.
-        on_full: Called when a write did not fit, or has filled the store.  As in etcd, size alone does not
-            trigger it, so an alarm that was disarmed does not return without a write.
+        entry_bytes_max: Entries up to this length always fit; longer ones need `check`.
+        on_full: Called when a write does not fit or fills the store. As in etcd, size alone does not trigger
+            it, so a disarmed alarm does not return without a write.
         on_near: Called when `near` changes.
     """
 
@@ -49,11 +45,11 @@ class Quota:
 
     @property
     def has_room(self) -> bool:
-        """Whether a tenth of the quota is free: enough to go on writing for a while."""
+        """Whether at least a tenth of the quota is free."""
         return self.bytes_max is None or 10 * self._room >= self.bytes_max
 
     def measure(self) -> None:
-        """Look how large the store is; called when that may have changed."""
+        """Recompute the free space from the store's current size."""
         if self.bytes_max is None:
             return
         was_near = self.near
@@ -63,7 +59,7 @@ class Quota:
             _call(self.on_near)
 
     def spend(self, added: int) -> None:
-        """Note that the store may have grown since it was measured."""
+        """Deduct a write's estimated size from the free space."""
         self._room -= added
         if added and self._room <= 0:
             _call(self.on_full)
@@ -73,8 +69,8 @@ class Quota:
         Check that an entry longer than ``entry_bytes_max`` may be proposed.
 
         Raises:
-            NoSpaceError: What it adds does not fit.
-            RequestTooLargeError: It is too long.
+            NoSpaceError: The request would exceed the quota.
+            RequestTooLargeError: The entry exceeds the request size limit.
         """
         if self.near and (added := cost(kind, request)) and added >= self._room:
             _call(self.on_full)

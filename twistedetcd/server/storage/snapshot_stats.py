@@ -1,4 +1,4 @@
-"""Counts the stores that members send each other."""
+"""Metrics for snapshot transfers between members."""
 
 from __future__ import annotations
 
@@ -8,26 +8,18 @@ from twistedetcd.util.statistics import Histogram
 
 
 class SnapshotStats:
-    """
-    The stores sent to one member, or received from it.
-
-    Attributes:
-        under_way: How many are on their way.
-        succeeded: How many arrived.
-        failed: How many did not.
-        times: How long those that arrived took.
-    """
+    """Counts the snapshots sent to, or received from, one member, and times the successful transfers."""
 
     def __init__(self) -> None:
         self.under_way = self.succeeded = self.failed = 0
         self.times = _times()
 
     def begin(self) -> None:
-        """Note that one is on its way."""
+        """Record the start of a snapshot transfer."""
         self.under_way += 1
 
     def end(self, seconds: float, succeeded: bool) -> None:
-        """Note what became of one, and how long it took."""
+        """Record the outcome and duration of a snapshot transfer."""
         self.under_way -= 1
         if succeeded:
             self.succeeded += 1
@@ -37,7 +29,7 @@ class SnapshotStats:
 
 
 def merged(shipments: Iterable[SnapshotStats]) -> Histogram:
-    """How long all of them took."""
+    """Return the combined histogram of snapshot transfer durations."""
     together = _times()
     for one in shipments:
         together.merge(one.times)

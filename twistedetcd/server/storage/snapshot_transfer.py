@@ -1,12 +1,11 @@
 """
-Sends whole stores to members that fell behind, and installs those that come from others.
+Creation, reception and installation of database snapshots.
 
-A store is sent from a view of the engine, which holds up nothing else.  A received one replaces this member's
-own in three steps:
+A snapshot is sent from a read transaction, which blocks nothing. Installation has three steps:
 
-1. The engine's content is replaced batch by batch; all readers still see the old store through an older view.
-2. The new store is read in, slice by slice.
-3. It takes the old one's place in one turn.
+1. Replace the backend's content in batches, while readers keep an older read transaction.
+2. Load the new state in slices.
+3. Switch to the new state within one reactor turn.
 """
 
 from __future__ import annotations
@@ -36,77 +35,62 @@ from twistedetcd.server.storage.snapshot_stats import SnapshotStats
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.statistics import Histogram
 
-COMING_MAX = 4  # stores on their way in; there is one leader, and now and then another one before it
-IMAGE_BYTES_MAX = 100 * 1024**3  # of a store that another member sends
+COMING_MAX = 4  # concurrent incoming snapshots, from the current and former leaders
+IMAGE_BYTES_MAX = 100 * 1024**3  # size of an incoming snapshot
 
 
 class Receiving(Protocol):
-    """An image on its way to the disk; see `twistedetcd.snap.images.Receiving`."""
+    """A database snapshot being written to disk; see `twistedetcd.snap.images.Receiving`."""
 
     def write(self, chunk: bytes) -> None:
-        """Take in what comes next."""
+        """Append a chunk to the snapshot file."""
 
     def finish(self) -> None:
-        """Check the whole image and make it durable.  Blocks."""
+        """Verify the snapshot and make it durable. Blocks."""
 
     def abort(self) -> None:
-        """Give it up."""
+        """Discard the partial snapshot."""
 
 
 class Images(Protocol):
-    """Makes, keeps and reads images of stores; see `twistedetcd.snap.stores.Images`."""
+    """Storage for database snapshots; see `twistedetcd.snap.stores.Images`."""
 
     def measure(self, view: IReadTransaction) -> Work[IImage]:
-        """Make an image of what a view shows; the image closes the view in the end."""
+        """Create a database snapshot from a read transaction, which the snapshot then owns."""
 
     def receive(self, index: int, bytes_max: int) -> Receiving:
-        """Begin to take in an image."""
+        """Start receiving the database snapshot for a raft index."""
 
     def install(self, backend: IBackend, index: int) -> Work[None]:
-        """Replace all that a backend has by a received image; each slice is one batch, and blocks."""
+        """Replace a backend's content with a received snapshot, one blocking batch per slice."""
 
     def installed(self, backend: IBackend, index: int) -> None:
-        """Remove what is not needed once an image is installed, durably if the engine is durable.  Blocks."""
+        """Remove the files that an installed snapshot has made obsolete. Blocks."""
 
     def too_late(self, index: int) -> None:
-        """Remove the images up to an index.  Blocks."""
+        """Remove the received snapshots up to a raft index. Blocks."""
 
 
 class Replica(Protocol):
-    """The parts of a member that are read anew after a store was installed."""
+    """The in-memory state that is reloaded after a snapshot is installed."""
 
     def reload(self) -> Work[Callable[[], tuple[int, int]]]:
-        """
-        Read the engine's new content.
-
-        Returns:
-            A function that puts it in place at once, and returns the index and term that it is at.
-        """
+        """Load the backend's state; return a function that activates it and returns its index and term."""
 
 
 class SnapshotTransfer:
     """
-    Sends and receives a member's whole stores.
+    Creates, receives and installs a member's database snapshots.
 
     Args:
-        backend: The engine.
-        committer: Moves writes into it.
-        images: See `Images`.
-        snapshotter: Keeps the snapshots that raft knows.
-        slices: Runs slow work.
-        run_in_writer: The engine's thread.
-        run_in_worker: For files.
-        mark: Index, term and configuration that a view of the engine is at.
-        membership: The membership in a view, as etcd puts it into a snapshot, for members of other versions.
-        replica: See `Replica`.
-        replaced: Called with what `Replica.reload` returned, once the new store is ready.
-        applied: The index of the last applied entry.
-        seconds: The clock.
+        mark: Reads the consistent index, term and configuration from a transaction.
+        membership: Encodes a transaction's membership in etcd's snapshot format.
+        replaced: Called with the result of `Replica.reload`.
+        applied: Returns the last applied index.
 
     Attributes:
-        received: The stores that other members sent, by their ids.
-        installing: Whether a store takes the place of this member's.
-        streamed: How long it took to send stores to clients.
+        received: Statistics of incoming snapshots, by sender id.
+        streamed: Duration of snapshot downloads by clients.
     """
 
     _log = Logger()
@@ -147,30 +131,28 @@ class SnapshotTransfer:
         self._coming = 0
 
     def stop(self) -> Deferred[None]:
-        """Give up what is under way; fires once the engine and the disk are at rest."""
+        """Abort snapshot work in progress; fires once its disk I/O has finished."""
         self._slices.stop()
         return self._one_at_a_time.run(lambda: None)
 
     def alone(self, work: Callable[[], Any]) -> Deferred[Any]:
-        """Do what must not happen while a store is installed, or another one begins to be sent."""
+        """Run ``work`` while no database snapshot is being opened or installed."""
         return self._one_at_a_time.run(work)
 
     # Sending.
 
     def image(self) -> Deferred[tuple[Snapshot, IImage]]:
         """
-        The store as it is now, with the snapshot that says which entry that is.
-
-        Cancel the Deferred to give it up; the caller closes the image.
+        Return a cancellable Deferred of raft metadata and a database snapshot, which the caller closes.
 
         Raises:
-            StoppedError: The member stops.
-            BackendError: The engine refused.
+            StoppedError: The member is stopping.
+            BackendError: The backend failed.
         """
         return Deferred.fromCoroutine(self._image())
 
     async def _image(self) -> tuple[Snapshot, IImage]:
-        view: IReadTransaction = await self._one_at_a_time.run(self._view)  # never of half a store
+        view: IReadTransaction = await self._one_at_a_time.run(self._view)  # not during an installation
         try:
             index, term, conf_state = self._mark(view)
             snapshot = Snapshot(index, term, conf_state, self._membership(view))
@@ -187,15 +169,11 @@ class SnapshotTransfer:
 
     def sink(self, message: Message, arrived: Callable[[Message], None]) -> IImageSink:
         """
-        Take in a store.
-
-        Args:
-            message: Announces the store.
-            arrived: Called with the message once the image is durable.
+        Return a sink for the snapshot that ``message`` announces; call ``arrived`` once it is durable.
 
         Raises:
-            TooManyRequestsError: `COMING_MAX` stores are on their way already.
-            OSError: The disk refused.
+            TooManyRequestsError: `INCOMING_MAX` snapshots are already being received.
+            OSError: The snapshot file cannot be created.
         """
         assert message.snapshot is not None, "it announces none"
         if self._coming >= COMING_MAX:
@@ -213,19 +191,16 @@ class SnapshotTransfer:
         return Sink(receiving, self._run_in_worker, lambda: arrived(message), came)
 
     def keep(self, snapshot: Snapshot) -> Deferred[None]:
-        """Make a received snapshot one that a restart may begin at, once the log vouches for it."""
+        """Save a received raft snapshot. A restart uses it only once the WAL records it."""
         return self._run_in_worker(lambda: self._snapshotter.save(snapshot))
 
     def install(self, snapshot: Snapshot) -> Deferred[None]:
         """
-        Replace the store by the image of a snapshot.
-
-        Returns:
-            Fires once the new store is durable and in use.
+        Replace the store with a received snapshot; fires once the new store is durable and in use.
 
         Raises:
-            MemberError: The image cannot be used, or the engine refused; the member must stop.
-            StoppedError: The member stops; the next start goes on with the installation.
+            MemberError: The snapshot is unusable or the backend failed; the member must stop.
+            StoppedError: The member is stopping; the next start resumes the installation.
         """
         self.installing = True
         return self._one_at_a_time.run(lambda: Deferred.fromCoroutine(self._install(snapshot)))
@@ -254,30 +229,23 @@ class SnapshotTransfer:
         log_event(self._log.info, "applied snapshot", incoming_leader_snapshot_index=index)
 
     def purge(self) -> Deferred[None]:
-        """
-        Remove images that raft did not take because they came too late.
-
-        Raises:
-            OSError: The disk refused.
-        """
+        """Remove received snapshots that raft ignored as stale; may fail with `OSError`."""
         return self._one_at_a_time.run(self._purge)
 
     def _purge(self) -> Deferred[None]:
         if not self._backend.durable:
-            return succeed(None)  # one of them is needed at the next start
+            return succeed(None)  # a restart rebuilds this backend from a received snapshot
         return self._run_in_worker(lambda: self._images.too_late(self._applied()))
 
 
 @implementer(IImageSink)
 class Sink:
     """
-    Takes in one image.
+    Writes one incoming database snapshot to disk.
 
     Args:
-        receiving: Writes the image.
-        run_in_worker: Runs what blocks for long.
-        arrived: Called once the image is durable.
-        over: Called once, when no more comes, with whether the image is durable.
+        arrived: Called once the snapshot is durable.
+        over: Called once at the end of the transfer, with whether it succeeded.
     """
 
     def __init__(

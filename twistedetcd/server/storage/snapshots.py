@@ -1,14 +1,14 @@
 """
-Takes raft snapshots, so that the log before them need not be kept, and removes old snapshots and log files.
+Periodic raft snapshots, and purging of old snapshots and WAL segments.
 
-A snapshot is due after so many entries, or so many bytes of them, since a start reads all entries after it.
+A restart reads all entries after the last snapshot, so both their count and their size trigger a new one:
 
-1. The backend has the snapshot's entry durably.
-2. The snapshot is made durable.
-3. The log gets its record.
-4. The log before it is released.
+1. Commit the backend up to the snapshot's index.
+2. Make the snapshot durable.
+3. Record the snapshot in the WAL.
+4. Release the older WAL segments.
 
-After a crash before step 3 is done, a restart begins at the snapshot before.
+After a crash before step 3 completes, a restart uses the previous snapshot.
 """
 
 from __future__ import annotations
@@ -28,35 +28,22 @@ from twistedetcd.util.statistics import disk_times
 
 PURGE_SECONDS: Final = 30.0
 LOG_BYTES_MAX: Final = 64 * 1024 * 1024
-"""How many bytes of entries come between two snapshots, about."""
-_LATER: Final = 1 << 64  # no index gets there: a snapshot is under way
+"""Approximate size of the entries that triggers a raft snapshot."""
+_LATER: Final = 1 << 64  # an unreachable threshold, used while a snapshot is in progress
 
 
 class Snapshots:
     """
-    Takes snapshots as they are due, and purges log and snapshots at intervals; one at a time.
+    Takes raft snapshots and purges old files, one operation at a time.
 
     Args:
-        clock: For the interval.
-        snapshotter: Where snapshots go.
-        wal: The log they are recorded in.
-        run_in_worker: Runs what the snapshotter blocks on.
-        applied: The index of the last entry that was committed and carried out since the start.
-        log_bytes: How many bytes of entries have been read and saved since the start.
-        state: The snapshot at that entry; called between two entries only.
-        commit: Makes all that is applied by now durable in the backend.
-        record: Puts a snapshot's record into the log.
-        purge_images: Removes received stores that came too late.
-        failed: Called when one of these failed; the member must stop.
-        every: Entries between two snapshots, at most; ``None`` for no snapshots, as the backend is not
-            durable.
-        recorded: The newest snapshot that the log vouches for; 0 for none.
-        wals_max: Pieces of the log that are kept; 0 for all.
-        snapshots_max: Snapshots that are kept; 0 for all.
-
-    Attributes:
-        recorded: The index of the newest snapshot that the log vouches for.
-        times: How long it took to write snapshots and sync them.
+        log_bytes: Returns the size of the entries read and saved since startup.
+        state: Returns the snapshot at the last applied entry; called only between entries.
+        failed: Called when a snapshot fails; the member must stop.
+        every: Entries between snapshots; ``None`` disables them, for a non-durable backend.
+        recorded: Index of the newest snapshot recorded in the WAL, or 0.
+        wals_max: WAL segments to keep; 0 for all.
+        snapshots_max: Snapshots to keep; 0 for all.
     """
 
     _log = Logger()
@@ -102,13 +89,13 @@ class Snapshots:
         self.times = disk_times()
 
     def start(self, on_applied: list[Callable[[], None]]) -> None:
-        """Begin; the functions in ``on_applied`` are called when entries were applied."""
+        """Start periodic purging, and add the snapshot check to the ``on_applied`` callbacks."""
         if self._every is not None:
             on_applied.append(self.check)
         self._purge()
 
     def stop(self) -> Deferred[None]:
-        """Begin nothing more; fires once nothing is under way."""
+        """Stop taking snapshots and purging; fires once the current operation has finished."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
@@ -165,7 +152,7 @@ class Snapshots:
 
     def _removed(self, result: Failure | None) -> None:
         if result is not None:
-            # Files that stay do no harm yet, and if the disk is broken, a later write will fail.
+            # Leftover files are harmless, and a broken disk will fail a later write.
             self._log.warn("Could not purge: {error}", error=result.value)
         if not self._stopped:
             self._timer = self._clock.callLater(PURGE_SECONDS, self._purge)
