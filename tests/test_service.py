@@ -667,7 +667,7 @@ class FsyncTests(ServiceCase):
     @inlineCallbacks
     def test_auto_measures(self) -> Any:
         """A disk that takes more than the limit begins with a thread, and says so; a fast one does not."""
-        thread, here = "a thread, while it takes so long", "the reactor, unless the disk is busy"
+        thread, here = "a thread, while the disk is slow", "the reactor, unless the disk is busy"
         for seconds, place in ((0.0051, thread), (0.0049, here)):
             self.patch(disk, "median_sync_seconds", lambda *_, seconds=seconds: seconds)
             with capturedLogs() as events:
@@ -935,7 +935,7 @@ class RefusalTests(ServiceCase):
         """Part of the member is lost."""
         yield self.stopped()
         shutil.rmtree(os.path.join(self.directory, "member", "wal"))
-        self.assert_refused("snap holds a store, but .*wal holds no log")
+        self.assert_refused("snap holds a store, but .*wal holds no WAL")
 
     @inlineCallbacks
     def test_backend_of_another(self) -> Any:
@@ -947,7 +947,7 @@ class RefusalTests(ServiceCase):
         yield self.stopped(*flags, directory=other)
         shutil.rmtree(os.path.join(self.directory, "member", "snap"))
         shutil.copytree(os.path.join(other, "member", "snap"), os.path.join(self.directory, "member", "snap"))
-        self.assert_refused("the log is that of member [0-9a-f]+, which the backend does not know")
+        self.assert_refused("the WAL belongs to member [0-9a-f]+, which the backend does not know")
 
     @inlineCallbacks
     def test_older_log(self) -> Any:
@@ -959,7 +959,7 @@ class RefusalTests(ServiceCase):
         yield etcd.stopService()
         shutil.rmtree(wal)
         os.rename(wal + ".older", wal)
-        self.assert_refused("has applied entry .*, but the log ends at")
+        self.assert_refused("has applied entry .*, but the WAL ends at")
 
     @inlineCallbacks
     def test_damaged_backend(self) -> Any:
@@ -979,9 +979,9 @@ class RefusalTests(ServiceCase):
             with open(mark, "w") as file:
                 file.write(f"{name}\n")
             backend = "--backend=berkeleydb" if name == "lmdb" else "--backend=lmdb"
-            self.assert_refused(f"is of the backend {name}: start the member with --backend={name}", backend)
+            self.assert_refused(f"uses the backend {name}: start the member with --backend={name}", backend)
         os.remove(mark)
-        self.assert_refused("is of the backend lmdb", "--backend=berkeleydb")
+        self.assert_refused("uses the backend lmdb", "--backend=berkeleydb")
         yield self.started()
 
     def test_unknown_backend(self) -> None:
@@ -996,7 +996,7 @@ class RefusalTests(ServiceCase):
         os.makedirs(snap)
         with open(os.path.join(snap, "db"), "wb") as file:
             file.write(bytes(100))
-        self.assert_refused("snap holds the store of an etcd: make a member of it by `twistedetcdutl import ")
+        self.assert_refused("snap holds an etcd database: convert it with `twistedetcdutl import ")
         self.assertEqual(["db"], os.listdir(snap))
 
     def test_backend_options(self) -> None:
@@ -1143,7 +1143,7 @@ class InUseTests(ServiceCase):
         shutil.rmtree(os.path.join(self.directory, "member", "wal"))
         yield first.stopService()
         yield self.assertFailure(second.ready, MemberError)
-        self.assertRegex(failures[0].getErrorMessage(), "snap holds a store, but .*wal holds no log")
+        self.assertRegex(failures[0].getErrorMessage(), "snap holds a store, but .*wal holds no WAL")
 
 
 class FakeReactorTests(SynchronousTestCase):

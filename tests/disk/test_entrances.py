@@ -156,7 +156,7 @@ class FounderTests(EntranceCase):
     def test_nothing_saved(self) -> None:
         """One that stopped before its first save founds the cluster again, with the same flags only."""
         self.life().close()
-        self.assertIn("is empty, and that of member", self.refused("--initial-cluster-token=other"))
+        self.assertIn("is empty and belongs to member", self.refused("--initial-cluster-token=other"))
         self.assertEqual(3, len(self.life().work().disk.cluster.members))
 
     def test_refused(self) -> None:

@@ -138,7 +138,7 @@ class CombinationTests(DiskCase):
             self.files.remove(f"{SNAP}/{name}")
         begin = segments_in(self.files, WAL)[0].first_index
         self.assertEqual(
-            f"no snapshot in {SNAP} is of use, and: The log in {WAL} begins at index {begin}, after index 0",
+            f"no snapshot in {SNAP} is usable: The log in {WAL} begins at index {begin}, after index 0",
             self.refusal(),
         )
 
@@ -157,7 +157,7 @@ class CombinationTests(DiskCase):
         SnapshotFiles(self.files, SNAP).save(Snapshot(5000, 9, ConfState((1, 2))))
         with capturedLogs() as events:
             member = self.start()
-        [event] = [event for event in events if event["log_format"].startswith("Passed over")]
+        [event] = [event for event in events if event["log_format"].startswith("skipped snapshot")]
         self.assertEqual(("info", 5000), (event["log_level"].name, event["index"]))
         self.assertLess(member.disk.snapshot.index, 100)
         self.assertEqual(5000, member.disk.snapshots.list()[0][0])
@@ -168,7 +168,7 @@ class CombinationTests(DiskCase):
         self.files.remove(f"{SNAP}/journal")
         index = int(self.snapshots()[0][17:33], 16)
         self.assertEqual(
-            f"the log begins after the snapshot at {index}, but the backend has applied only 0: "
+            f"the WAL begins after the snapshot at {index}, but the backend has applied only 0: "
             "the backend is lost, of another member, or not the one that --backend names",
             self.refusal(),
         )
@@ -181,14 +181,14 @@ class CombinationTests(DiskCase):
         """A backend alone is refused: part of what it promised is missing."""
         self.lived(30)
         self.files.remove_directory(WAL)
-        self.assertEqual(f"{SNAP} holds a store, but {WAL} holds no log", self.refusal())
+        self.assertEqual(f"{SNAP} holds a store, but {WAL} holds no WAL", self.refusal())
 
     def test_end_of_the_log_lost(self) -> None:
         """A log that ends before the backend is refused."""
         self.lived(30)
         last = segments_in(self.files, WAL)[-1]
         self.files.remove(f"{WAL}/{last}")
-        self.assertRegex(self.refusal(), "the backend has applied entry 3[0-9], but the log ends at [0-9]+: ")
+        self.assertRegex(self.refusal(), "the backend has applied entry 3[0-9], but the WAL ends at [0-9]+: ")
 
     def test_founding_cut_short(self) -> None:
         """A log whose first save did not survive is that of nobody yet: the member is founded again."""

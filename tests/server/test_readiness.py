@@ -8,7 +8,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.errors import StoppedError
-from twistedetcd.server.readiness import TELL_SECONDS, Readiness
+from twistedetcd.server.readiness import DELAY_SECONDS, Readiness
 
 
 class ReadinessTests(SynchronousTestCase):
@@ -28,10 +28,10 @@ class ReadinessTests(SynchronousTestCase):
 
     def test_told(self) -> None:
         """It is told after a while, and then less and less often, always what is missing now."""
-        self.assertEqual([], self.told(TELL_SECONDS - 1))
+        self.assertEqual([], self.told(DELAY_SECONDS - 1))
         self.assertEqual(["it knows no leader"], self.told(1))
         self.lacks = "its name is not in the log yet"
-        self.assertEqual([], self.told(2 * TELL_SECONDS - 1))
+        self.assertEqual([], self.told(2 * DELAY_SECONDS - 1))
         self.assertEqual(["its name is not in the log yet"], self.told(1))
         self.readiness.check()
         self.assertNoResult(self.reached)
@@ -43,7 +43,7 @@ class ReadinessTests(SynchronousTestCase):
         self.successResultOf(self.reached)
         self.lacks = "it knows no leader"
         self.readiness.check()
-        self.assertEqual([], self.told(10 * TELL_SECONDS))
+        self.assertEqual([], self.told(10 * DELAY_SECONDS))
 
     def test_stopped(self) -> None:
         """A member that stops before does not go on telling."""

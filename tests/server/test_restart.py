@@ -164,9 +164,9 @@ class BelongingTests(SynchronousTestCase):
         check_log_covers(mark, 0, running.wal.entries)
         check_log_covers(mark, mark.index, [Entry(1, mark.index + 1)])
         check_log_covers(mark, mark.index, [])
-        with self.assertRaisesRegex(MemberError, f"applied entry {mark.index}, but the log ends at 2"):
+        with self.assertRaisesRegex(MemberError, f"applied entry {mark.index}, but the WAL ends at 2"):
             check_log_covers(mark, 0, running.wal.entries[:2])
-        with self.assertRaisesRegex(MemberError, "the log ends at 0"):
+        with self.assertRaisesRegex(MemberError, "the WAL ends at 0"):
             check_log_covers(mark, 0, [])
         with self.assertRaisesRegex(MemberError, f"begins after the snapshot at {mark.index + 1}, but"):
             check_log_covers(mark, mark.index + 1, [])
@@ -177,7 +177,7 @@ class BelongingTests(SynchronousTestCase):
         check_identity(running.member.cluster, 9)
         running.start()
         check_identity(running.member.cluster, 7)
-        with self.assertRaisesRegex(MemberError, "the log is that of member 9, which"):
+        with self.assertRaisesRegex(MemberError, "the WAL belongs to member 9, which"):
             check_identity(running.member.cluster, 9)
 
 

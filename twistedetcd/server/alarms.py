@@ -26,11 +26,11 @@ AGAIN_SECONDS = 5.0  # delay before a blocked alarm request is retried
 
 _WAYS_BACK: dict[int, str] = {
     NOSPACE: "delete keys that are not needed, compact, then run: etcdctl alarm disarm",
-    CORRUPT: "replace that member by a new one, then run: etcdctl alarm disarm",
+    CORRUPT: "replace that member with a new one, then run: etcdctl alarm disarm",
 }
 _UNDECIDED = (
-    "no majority has the same: see who differs by `etcdctl endpoint hashkv --cluster`, replace that member "
-    "by a new one, then run: etcdctl alarm disarm"
+    "no hash has a majority: find the outlier with `etcdctl endpoint hashkv --cluster`, replace that member "
+    "with a new one, then run: etcdctl alarm disarm"
 )
 
 _Asking: TypeAlias = tuple[int, int, int]  # an action, a kind of alarm and a member
@@ -48,7 +48,7 @@ class AlarmController:
     def __init__(
         self,
         now: Callable[[], float],
-        ourselves: int,
+        local_id: int,
         alarms: Alarms,
         capabilities: Capabilities,
         propose: Callable[[str, Any, Waiter | None], None],
@@ -57,7 +57,7 @@ class AlarmController:
         disarms: bool,
     ) -> None:
         self._now = now
-        self._id = ourselves
+        self._id = local_id
         self._alarms = alarms
         self._capabilities = capabilities
         self._propose = propose
@@ -107,7 +107,7 @@ class AlarmController:
     def _not_asked(self, failure: Failure, asked: _Asking) -> None:
         failure.trap(EtcdError)
         self._asking[asked] = self._now() + AGAIN_SECONDS
-        self._log.warn("No alarm: {reason}", reason=failure.getErrorMessage())
+        self._log.warn("failed to propose an alarm change: {reason}", reason=failure.getErrorMessage())
 
     def _changed(self) -> None:
         """Log the alarms that were raised or disarmed."""

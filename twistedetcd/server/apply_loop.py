@@ -107,10 +107,10 @@ class ApplyLoop:
 
     def hold(self) -> None:
         """Pause applying until `resume`. No entry may be partly applied."""
-        assert self._slow is None, "an entry is half carried out"
+        assert self._slow is None, "an entry is partly applied"
         self._held = True
 
-    def go_on(self, index: int, term: int) -> None:
+    def resume(self, index: int, term: int) -> None:
         """Resume applying after the last entry of an installed snapshot."""
         self._held = False
         self.index, self.term = index, term
@@ -190,7 +190,7 @@ class ApplyLoop:
         if count:
             times.add(kind, since, count)
         if late:
-            self._late.tell(times.now(), late)
+            self._late.report(times.now(), late)
         for applied in self.on_applied:
             applied()
 
@@ -200,7 +200,7 @@ class ApplyLoop:
         if waiter is not None:
             self._deliver(waiter.fail, error.code, error.message)
         else:
-            self._log.debug("Entry {index} was refused: {error}", index=entry.index, error=error)
+            self._log.debug("entry {index} was rejected: {error}", index=entry.index, error=error)
 
     def _deliver(self, notify: Callable[..., None], *outcome: object) -> None:
         """Notify a waiter. The entry is already applied, so an exception here must not stop the member."""

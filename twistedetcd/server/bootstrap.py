@@ -22,7 +22,7 @@ def new_raft(
     election_ticks: int,
     pre_vote: bool,
     draw: Callable[[int], int],
-    founders: Sequence[Member] = (),
+    members: Sequence[Member] = (),
 ) -> tuple[RawNode, MemoryStorage]:
     """
     Create the raft state machine of an initial member; by default the cluster's only member.
@@ -31,7 +31,7 @@ def new_raft(
     """
     storage = MemoryStorage()
     raft = _raft(member.id, storage, election_ticks, pre_vote, draw)
-    raft.bootstrap([(founder.id, founder.to_json()) for founder in sorted(founders or (member,))])
+    raft.bootstrap([(peer.id, peer.to_json()) for peer in sorted(members or (member,))])
     return raft, storage
 
 
@@ -123,7 +123,9 @@ def _conf_state(data: bytes) -> ConfState:
         members = {name: tuple(map(int, fields.get(name) or ())) for name in ConfState._fields[:4]}
         return ConfState(**members, auto_leave=bool(fields.get("auto_leave")))
     except (ValueError, TypeError, AttributeError) as error:
-        raise BackendError(f"the store is damaged: it does not name its members: {error!a}") from error
+        raise BackendError(
+            f"the store is damaged: cannot decode its raft configuration: {error!a}"
+        ) from error
 
 
 def check_log_covers(mark: AppliedMark, begin: int, entries: Sequence[Entry]) -> None:
@@ -135,12 +137,12 @@ def check_log_covers(mark: AppliedMark, begin: int, entries: Sequence[Entry]) ->
     last = entries[-1].index if entries else begin
     if mark.index > last:
         raise MemberError(
-            f"the backend has applied entry {mark.index}, but the log ends at {last}: "
-            "they do not belong together, or part of the log is lost"
+            f"the backend has applied entry {mark.index}, but the WAL ends at {last}: "
+            "the WAL is incomplete or another member's; check --wal-dir, or replace this member"
         )
     if mark.index < begin:
         raise MemberError(
-            f"the log begins after the snapshot at {begin}, but the backend has applied only {mark.index}: "
+            f"the WAL begins after the snapshot at {begin}, but the backend has applied only {mark.index}: "
             "the backend is lost, of another member, or not the one that --backend names"
         )
 
@@ -171,7 +173,7 @@ def check_identity(cluster: Cluster, member_id: int) -> None:
     if cluster.is_removed(member_id):
         raise MemberRemovedError
     if cluster.members and cluster.member(member_id) is None:
-        raise MemberError(f"the log is that of member {member_id:x}, which the backend does not know")
+        raise MemberError(f"the WAL belongs to member {member_id:x}, which the backend does not know")
 
 
 def check_place(cluster: Cluster, member_id: int, advertised: Sequence[str]) -> None:
@@ -180,13 +182,13 @@ def check_place(cluster: Cluster, member_id: int, advertised: Sequence[str]) -> 
 
     Otherwise the owner could run, and vote, twice. Nothing is checked if ``advertised`` is empty.
     """
-    ourselves = cluster.member(member_id)
-    if ourselves is None or set(ourselves.peer_urls) & set(advertised):
+    local_member = cluster.member(member_id)
+    if local_member is None or set(local_member.peer_urls) & set(advertised):
         return
     for member in cluster.members:
         if same_places(member.peer_urls, advertised):
             raise MemberError(
-                f"the data is that of member {member_id:x}, at {','.join(ourselves.peer_urls)}, and "
+                f"the data belongs to member {member_id:x}, at {','.join(local_member.peer_urls)}, and "
                 f"--initial-advertise-peer-urls says that this is member {member.id:x}: is it the data of "
                 "another member?"
             )

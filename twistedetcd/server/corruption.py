@@ -29,7 +29,7 @@ from twistedetcd.util.log_events import log_event
 ANSWER_SECONDS = 60.0  # hashing a gigabyte takes several seconds
 HASH_KV = "hash-kv"
 """The peer RPC that takes a revision in eight bytes and returns a ``HashKVResponse``."""
-EVERYBODY = 0
+UNKNOWN_MEMBER = 0
 """The member id in an alarm when the corrupt member cannot be identified."""
 
 
@@ -152,7 +152,7 @@ def differing(hashes: Mapping[int, int], members: int) -> list[int]:
         return []
     (most, count), *_ = Counter(hashes.values()).most_common(1)
     if 2 * count <= members:
-        return [EVERYBODY]
+        return [UNKNOWN_MEMBER]
     return sorted(member for member, found in hashes.items() if found != most)
 
 
@@ -204,7 +204,7 @@ class _Repeated:
 
     def _failed(self, failure: Failure) -> None:
         failure.trap(EtcdError)
-        self._log.warn("The stores were not compared: {reason}", reason=failure.getErrorMessage())
+        self._log.warn("failed to run the corruption check: {reason}", reason=failure.getErrorMessage())
 
     def _done(self, _: object) -> None:
         self._busy = False

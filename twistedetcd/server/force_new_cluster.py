@@ -17,7 +17,7 @@ from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType,
 
 
 def force_new_cluster(
-    ourselves: Member, roster: Roster, applied: int, state: HardState, entries: Sequence[Entry]
+    local_member: Member, roster: Roster, applied: int, state: HardState, entries: Sequence[Entry]
 ) -> tuple[HardState, list[Entry]]:
     """
     Return the hard state and entries that make ``local_member`` the only member.
@@ -39,14 +39,14 @@ def force_new_cluster(
         if entry.type:
             change = decode_change(entry)
             if isinstance(change, ConfChange):  # other kinds are never proposed or applied
-                ours = change.type == ConfChangeType.REMOVE_NODE and change.node_id == ourselves.id
+                ours = change.type == ConfChangeType.REMOVE_NODE and change.node_id == local_member.id
                 if ours and entry.index > state.commit:
                     break
                 members.apply(change)
         index = entry.index
-    if members.is_removed(ourselves.id):
-        raise MemberError(f"member {ourselves.id:x} has been permanently removed from the cluster")
-    changes = _changes(ourselves, members)
+    if members.is_removed(local_member.id):
+        raise MemberError(f"member {local_member.id:x} has been permanently removed from the cluster")
+    changes = _changes(local_member, members)
     if not changes and (not rest or rest[-1].index == index):
         return state, []
     term = state.term + 1  # new entries must not share index and term with overwritten ones
@@ -56,17 +56,17 @@ def force_new_cluster(
     return HardState(term, 0, forced[-1].index), forced
 
 
-def _changes(ourselves: Member, members: Roster) -> list[ConfChange]:
+def _changes(local_member: Member, members: Roster) -> list[ConfChange]:
     """Return changes that make this member a voter (one must always exist), then remove the others."""
     changes = []
-    known = members.member(ourselves.id)
+    known = members.member(local_member.id)
     if known is None:
         # A member that still has one of our URLs is one that we were to replace.
-        urls = tuple(url for url in ourselves.peer_urls if members.at_peer_url(url) is None)
-        context = ourselves._replace(peer_urls=urls).to_context()
-        changes.append(ConfChange(0, ConfChangeType.ADD_NODE, ourselves.id, context))
+        urls = tuple(url for url in local_member.peer_urls if members.at_peer_url(url) is None)
+        context = local_member._replace(peer_urls=urls).to_context()
+        changes.append(ConfChange(0, ConfChangeType.ADD_NODE, local_member.id, context))
     elif known.is_learner:
-        context = ourselves.to_context(is_promote=True)
-        changes.append(ConfChange(0, ConfChangeType.ADD_NODE, ourselves.id, context))
-    others = [member.id for member in members.members if member.id != ourselves.id]
+        context = local_member.to_context(is_promote=True)
+        changes.append(ConfChange(0, ConfChangeType.ADD_NODE, local_member.id, context))
+    others = [member.id for member in members.members if member.id != local_member.id]
     return changes + [ConfChange(0, ConfChangeType.REMOVE_NODE, number) for number in others]

@@ -124,23 +124,23 @@ class Leases:
         if work is not None:
             self._member.slices.run(work).addErrback(self._not_counted)
         if self._timer is None:
-            self._timer = self._clock.callLater(LOOK_SECONDS, self._look)
+            self._timer = self._clock.callLater(LOOK_SECONDS, self._poll)
 
     def follow(self) -> None:
         """Stop expiring leases, because this member is not the leader."""
         self.lessor.demote()
-        self._stop_looking()
+        self._stop_polling()
         self._fail_ending(NotPrimaryError())
 
     def stop(self, error: EtcdError) -> None:
         """Stop expiring leases and fail the pending requests, for shutdown."""
-        self._stop_looking()
+        self._stop_polling()
         self._fail_ending(error)
         waiting, self._waiting = self._waiting, deque()
         for _, _, refuse in waiting:
             refuse(error)
 
-    def _stop_looking(self) -> None:
+    def _stop_polling(self) -> None:
         self._due.clear()
         if self._timer is not None:
             self._timer.cancel()
@@ -179,7 +179,7 @@ class Leases:
         """Whether this member handles lease requests itself instead of forwarding them."""
         return self.lessor.primary or self._member.clustering.alone
 
-    def when_applied(self, go_on: Callable[[], None], refuse: Callable[[EtcdError], None]) -> None:
+    def when_applied(self, callback: Callable[[], None], refuse: Callable[[EtcdError], None]) -> None:
         """
         Call ``callback`` once leadership is confirmed and all committed entries are applied.
 
@@ -191,20 +191,20 @@ class Leases:
         if not self.lessor.primary:
             raise NoLeaderError
         if not self._member.clustering.alone:
-            self._member.intake.read(_go_on, _Asker(refuse), go_on)
+            self._member.intake.read(_run_callback, _Asker(refuse), callback)
         elif self._member.apply_loop.behind:
-            self._waiting.append((self._clock.seconds() + APPLIED_SECONDS_MAX, go_on, refuse))
+            self._waiting.append((self._clock.seconds() + APPLIED_SECONDS_MAX, callback, refuse))
         else:
-            go_on()
+            callback()
 
-    def _when_leading(self, go_on: Callable[[], None], refuse: Callable[[EtcdError], None]) -> None:
+    def _when_leading(self, callback: Callable[[], None], refuse: Callable[[EtcdError], None]) -> None:
         """Call ``callback`` once a quorum confirms leadership; raise `NoLeaderError` on a follower."""
         if not self.lessor.primary:
             raise NoLeaderError
         if self._member.clustering.alone:
-            go_on()
+            callback()
         else:
-            self._member.intake.read(when_confirmed, _Asker(refuse), go_on)
+            self._member.intake.read(when_confirmed, _Asker(refuse), callback)
 
     def renew_at_once(self, lease_id: int) -> int | None:
         """Renew a lease on the single-member fast path; return its TTL, or ``None`` if `renew` is needed."""
@@ -278,7 +278,7 @@ class Leases:
 
     # Expiry.
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self._timer = None
         seconds = LOOK_SECONDS
         now = self._now()
@@ -286,7 +286,7 @@ class Leases:
             due, complete = self.lessor.due(now, DUE_MAX, self._retry_seconds)
             self._due.extend(due)
             seconds = LOOK_SECONDS if complete else 0.0
-        self._timer = self._clock.callLater(seconds, self._look)
+        self._timer = self._clock.callLater(seconds, self._poll)
         self._revoke_if_leading()
         self._note_what_remains(now)
 
@@ -306,7 +306,7 @@ class Leases:
 
     def _not_proven(self, error: EtcdError) -> None:
         self._proving = False
-        self._log.debug("No lease is ended: {error}", error=error)
+        self._log.debug("lease expiry postponed; leadership is unconfirmed: {error}", error=error)
 
     def _revoke(self) -> None:
         while self._due and self._revoking < REVOKES_MAX:
@@ -330,7 +330,7 @@ class Leases:
 
     def _not_revoked(self, code: Code, message: str) -> None:
         # A client revoked it, or it will be due again.
-        self._log.debug("A lease that ended was not revoked: {reason}", reason=message)
+        self._log.debug("failed to revoke an expired lease: {reason}", reason=message)
         self._revoking -= 1
 
     def _note_what_remains(self, now: float) -> None:
@@ -344,7 +344,7 @@ class Leases:
             try:
                 self._checkpoint(request, None)
             except EtcdError as error:
-                self._log.debug("What remains of leases was not noted: {error}", error=error)
+                self._log.debug("failed to propose lease checkpoints: {error}", error=error)
                 return
 
     def _checkpoint(self, request: LeaseCheckpointRequest, waiter: Waiter | None) -> None:
@@ -407,5 +407,5 @@ class _Asker:
         self._refuse(EtcdError.told(code, message))
 
 
-def _go_on(call: Any, go_on: Callable[[], None]) -> None:
-    go_on()
+def _run_callback(call: Any, callback: Callable[[], None]) -> None:
+    callback()

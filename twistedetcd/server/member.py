@@ -202,7 +202,7 @@ class EtcdServer:
     def _stop(self) -> Deferred[None]:
         if self.apply_loop.behind:
             # The open batch may hold half of an entry. The next start replays all of it from the WAL.
-            self.committer.give_up(Failure(StoppedError()))
+            self.committer.abort(Failure(StoppedError()))
         self._halt()
         stopping = [self.node.stop(), self.snapshots.stop(), self.clustering.stop(), self.exchange.stop()]
         if self.defragmentation is not None:
@@ -241,7 +241,7 @@ class EtcdServer:
         if self.intake.closed is not None:
             return  # already stopping; stop() reports a backend failure
         self.intake.close(StoppedError())  # first, because the committer's callbacks may call this again
-        self.committer.give_up(failure)
+        self.committer.abort(failure)
         self._halt()
         if self._readiness.is_over:
             self._controllers.failed(failure)
@@ -321,13 +321,13 @@ class EtcdServer:
         Args:
             put_in_place: Replaces the stores' content; returns the index and term of its last entry.
         """
-        self._slow_reads.give_up(LeaderChangedError())
-        self.compactions.give_up()
+        self._slow_reads.abort(LeaderChangedError())
+        self.compactions.abort()
         index, term = put_in_place()
         self.clustering.members_changed()
         self.watches.reset()
         self._readiness.check()
-        self.apply_loop.go_on(index, term)
+        self.apply_loop.resume(index, term)
         self._resume_compaction()
 
     def _resume_compaction(self) -> None:

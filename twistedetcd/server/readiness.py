@@ -9,7 +9,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-TELL_SECONDS = 10.0
+DELAY_SECONDS = 10.0
 """Delay before the first warning. It doubles, because receiving a large snapshot can take minutes."""
 
 
@@ -29,7 +29,7 @@ class Readiness:
     def __init__(self, clock: IReactorTime, missing: Callable[[], str]) -> None:
         self._clock = clock
         self._missing = missing
-        self._pause_seconds = TELL_SECONDS
+        self._pause_seconds = DELAY_SECONDS
         self._timer: IDelayedCall | None = None
         self._reached: Deferred[None] = Deferred()
         self.is_over = False
@@ -37,7 +37,7 @@ class Readiness:
     def wait(self) -> Deferred[None]:
         """Return a Deferred that fires once clients can be served, and log warnings until then."""
         if not self.is_over:
-            self._timer = self._clock.callLater(self._pause_seconds, self._tell)
+            self._timer = self._clock.callLater(self._pause_seconds, self._report)
         return self._reached
 
     def check(self) -> None:
@@ -57,7 +57,7 @@ class Readiness:
             self._timer.cancel()
             self._timer = None
 
-    def _tell(self) -> None:
-        self._log.warn("This member does not serve clients yet: {reason}", reason=self._missing())
+    def _report(self) -> None:
+        self._log.warn("member is not ready to serve clients: {reason}", reason=self._missing())
         self._pause_seconds *= 2
-        self._timer = self._clock.callLater(self._pause_seconds, self._tell)
+        self._timer = self._clock.callLater(self._pause_seconds, self._report)

@@ -54,7 +54,7 @@ class ApplyTimes:
                 self._histogram(kind, False).add(share, refused)
             if share > self.slow_seconds:
                 self.slow += succeeded + refused
-                self._tell(kind, share, () if request is None else messages(request))
+                self._report(kind, share, () if request is None else messages(request))
         except Exception:  # metrics and logging must not stop the apply loop
             self._log.failure("failed to record apply latency")
         return now
@@ -65,11 +65,11 @@ class ApplyTimes:
         try:
             if took > self.slow_seconds:
                 self.slow += 1
-                self._tell("read-only", took, requests)
+                self._report("read-only", took, requests)
         except Exception:  # metrics and logging must not stop the apply loop
             self._log.failure("failed to log a slow read")
 
-    def _tell(self, kind: str, took: float, requests: Iterable[Message]) -> None:
+    def _report(self, kind: str, took: float, requests: Iterable[Message]) -> None:
         log_event(
             self._log.warn,
             "apply request took too long",
@@ -107,7 +107,7 @@ class SlowRequestLog:
         """Return the cutoff: a request completed now is slow if its deadline is earlier."""
         return now + self._timeout_seconds - self.late_seconds
 
-    def tell(self, now: float, requests: Iterable[tuple[float, Any]]) -> None:
+    def report(self, now: float, requests: Iterable[tuple[float, Any]]) -> None:
         """Log the slow client requests among ``(deadline, request)`` pairs that complete at ``now``."""
         since = self.since(now)
         late = [one for one in requests if one[0] < since and isinstance(one[1], Asked)]

@@ -80,9 +80,9 @@ class Slices:
     def stop(self) -> None:
         """Abort unfinished work and reject new work."""
         self.stopped = True
-        self.give_up(StoppedError())
+        self.abort(StoppedError())
 
-    def give_up(self, error: EtcdError) -> None:
+    def abort(self, error: EtcdError) -> None:
         """Abort unfinished work, failing its Deferreds with ``error``."""
         if self._next is not None:
             self._next.cancel()
@@ -188,10 +188,10 @@ class CompactionQueue:
         """Stop compacting; the next start resumes the work."""
         self._slices.stop()
 
-    def give_up(self) -> None:
+    def abort(self) -> None:
         """Drop all compactions because a snapshot replaces the store; callers of `idle` see success."""
         self._queue.clear()
-        self._slices.give_up(_ObsoleteError())
+        self._slices.abort(_ObsoleteError())
 
     def _next(self, _: object = None) -> None:
         self._running = bool(self._queue)

@@ -34,7 +34,7 @@ class Streams:
             self._need_leader[end] = None
             if self._check is None:
                 self._leaderless = 0
-                self._check = self._clock.callLater(self._check_seconds, self._look)
+                self._check = self._clock.callLater(self._check_seconds, self._poll)
 
     def remove(self, end: End) -> None:
         """Unregister a stream, if it is registered."""
@@ -48,8 +48,8 @@ class Streams:
         """Return the number of open streams of a kind."""
         return list(self._streams.values()).count(kind)
 
-    def _look(self) -> None:
-        self._check = self._clock.callLater(self._check_seconds, self._look)
+    def _poll(self) -> None:
+        self._check = self._clock.callLater(self._check_seconds, self._poll)
         self._leaderless = 0 if self.has_leader() else self._leaderless + 1
         if self._leaderless >= LEADERLESS_CHECKS:
             for end in list(self._need_leader):

@@ -47,8 +47,7 @@ class ApplierPlugins:
             return [*self._own, *(_link(*chosen("--applier", word)) for word in agreed.split())]
         except ConfigError as error:
             raise MemberError(
-                f"all requests of this cluster go through the applier links {agreed!r}, which this member "
-                f"must have, too: {error}"
+                f"the cluster requires the applier plugins {agreed!r}; install them on this member: {error}"
             ) from error
 
 

@@ -278,7 +278,7 @@ class Assembly:
         return Peers(
             clock=self._host.clock,
             transport=self._host.transport,
-            ourselves=raft.id,
+            local_id=raft.id,
             cluster_id=self.disk.identity.cluster_id,
             cluster=cluster,
             wake=self.turn.wake,
@@ -286,7 +286,7 @@ class Assembly:
             exchange=exchange,
             lead=lambda: raft.lead,
             removed=lambda: self._failed(Failure(MemberRemovedError())),
-            vet=lambda entry: checked_proposal(entry, cluster) if len(entry.data) <= bytes_max else None,
+            validate=lambda entry: checked_proposal(entry, cluster) if len(entry.data) <= bytes_max else None,
             request_timeout_seconds=request_timeout_seconds(self._config),
         )
 
@@ -433,7 +433,7 @@ class Assembly:
             committer=committer,
             compacted=compactions.idle,
             replacement=lambda: make(disk.backend_directory),
-            alone=exchange.alone,
+            exclusive=exchange.exclusive,
             run_in_writer=host.run_in_writer,
             run_in_worker=host.run_in_worker,
             now=host.clock.seconds,
@@ -498,7 +498,7 @@ class _RaftPeers:
     def shipping(self) -> bool:
         return self._peers.shipping
 
-    def take_in(self, snapshot: Snapshot) -> Deferred[None]:
+    def save_snapshot(self, snapshot: Snapshot) -> Deferred[None]:
         return self._exchange.keep(snapshot)
 
     def install(self, snapshot: Snapshot) -> Deferred[None]:

@@ -64,8 +64,8 @@ def open_backend(spec: str, directory: str, free_bytes_max: int = 0) -> IBackend
     used = engine_of(directory)
     if used is not None and used.name != factory.name and getattr(factory, "durable", True):
         raise MemberError(
-            f"the store in {directory} is of the backend {used.name}: start the member with "
-            f"--backend={used.name}, or convert it by twistedetcdutl"
+            f"the store in {directory} uses the backend {used.name}: start the member with "
+            f"--backend={used.name}, or run twistedetcdutl convert"
         )
     path = os.path.join(directory, "") if used is None else _store_path(directory, used)
     try:
@@ -176,8 +176,8 @@ def _check_new(directory: str) -> None:
     for name in os.listdir(directory):
         if _PLACE.fullmatch(name):
             raise MemberError(
-                f"{directory} has a store in {name}, but no file {MARK}, which says of which backend it is, "
-                f"such as: lmdb {name}"
+                f"{directory} has a store in {name}, but no file {MARK} naming its backend; create it "
+                f"with a line such as: lmdb {name}"
             )
 
 
@@ -308,7 +308,7 @@ class Replacement:
                 _mark(self._directory, self._old)
             except OSError:
                 self._is_in_doubt = True
-                raise StoreInDoubtError(f"cannot say which store is the right one: {error}") from error
+                raise StoreInDoubtError(f"failed to switch stores or to roll back: {error}") from error
             raise
 
     def remove_old(self) -> None:
@@ -350,7 +350,7 @@ def _remove_all(paths: Iterable[str]) -> None:
         try:
             _remove(path)
         except OSError as error:
-            _log.warn("A part of another store is left: {error}", error=error)
+            _log.warn("failed to remove an unused store: {error}", error=error)
 
 
 def _remove(path: str) -> None:

@@ -112,7 +112,7 @@ class Disk:
             log.check_kind()
         if files.exists(os.path.join(self._snap_dir, "db")):
             raise MemberError(
-                f"{self._snap_dir} holds the store of an etcd: make a member of it by "
+                f"{self._snap_dir} holds an etcd database: convert it with "
                 f"`twistedetcdutl import {config.data_dir} --data-dir=NEW`"
             )
         log_parent = os.path.dirname(os.path.abspath(self._wal_dir))
@@ -176,9 +176,9 @@ class Disk:
                 recovered = wal.read_all() if bounded is None else bounded.read_all(applied_index)
             except WALSnapshotError as error:
                 if not snapshot.index:
-                    raise MemberError(f"no snapshot in {self._snap_dir} is of use, and: {error}") from error
+                    raise MemberError(f"no snapshot in {self._snap_dir} is usable: {error}") from error
                 # Expected after a crash between a snapshot and its record; the WAL has all entries.
-                _log.info("Passed over the snapshot at {index}: {error}", index=snapshot.index, error=error)
+                _log.info("skipped snapshot at index {index}: {error}", index=snapshot.index, error=error)
                 # The newest snapshot nearly always matches, so scan the WAL's records only now.
                 if vouched is None:
                     vouched = self._log.factory.snapshots(self._files, self._wal_dir)
@@ -188,12 +188,12 @@ class Disk:
         try:
             self.identity = decode_metadata(recovered.metadata)
         except ValueError as error:
-            raise MemberError(f"the log in {self._wal_dir} does not say whose it is") from error
+            raise MemberError(f"the WAL in {self._wal_dir} has invalid member metadata") from error
         return recovered
 
     def _create_log(self) -> None:
         if self.mark.index:
-            raise MemberError(f"{self._snap_dir} holds a store, but {self._wal_dir} holds no log")
+            raise MemberError(f"{self._snap_dir} holds a store, but {self._wal_dir} holds no WAL")
         self._wal = self._log.create(encode_metadata(self.identity), self._options)
 
     def _check_whole(self, recovered: Recovered) -> None:
@@ -214,10 +214,10 @@ class Disk:
 
     def _force_new_cluster(self, recovered: Recovered) -> None:
         """Append the removal of all other members to the WAL, before raft is created."""
-        ourselves = _described(self._config)._replace(id=self.identity.node_id)
+        local_member = _described(self._config)._replace(id=self.identity.node_id)
         try:
             state, entries = force_new_cluster(
-                ourselves, self.cluster, self.mark.index, recovered.hard_state, recovered.entries
+                local_member, self.cluster, self.mark.index, recovered.hard_state, recovered.entries
             )
         except (ConfChangeError, ValueError) as error:
             raise self._contradiction(error) from error
@@ -237,15 +237,15 @@ class Disk:
         for failure in failures:
             failure.raiseException()
         _log.warn(
-            "Forced a new cluster of member {id} alone: from entry {index} on the log is new",
-            id=f"{ourselves.id:x}",
+            "forced a new cluster with {id} as its only member; new entries start at index {index}",
+            id=f"{local_member.id:x}",
             index=entries[0].index,
         )
         # Reading the WAL also makes it durable.
         self._recovered = self._open_log(lambda: self.mark.index)
 
     def _contradiction(self, error: Exception) -> MemberError:
-        return MemberError(f"the log in {self._wal_dir} contradicts itself: {error}")
+        return MemberError(f"the WAL in {self._wal_dir} is inconsistent: {error}")
 
     def _open_backend(self, open_backend: Callable[[str], IBackend]) -> int:
         """Open the backend and return its consistent index."""
@@ -337,8 +337,8 @@ class Disk:
             founding = initial_cluster_of(self._config)
             if self.identity != (founding.ourselves.id, founding.cluster_id):
                 raise MemberError(
-                    f"the log in {self._wal_dir} is empty, and that of member {number:x}, which these flags "
-                    "do not found: start it with the flags of before, or remove it"
+                    f"the WAL in {self._wal_dir} is empty and belongs to member {number:x}, which the flags "
+                    "do not describe: restart with the original flags, or remove the WAL"
                 )
             return new_raft(founding.ourselves, ticks, pre_vote, draw, founding.members)
         state, entries = (HardState(), []) if recovered is None else (recovered.hard_state, recovered.entries)
@@ -416,8 +416,8 @@ def _busy_until(config: Config, files: IFiles, clock: IReactorTime, directory: s
         return -inf  # the WAL will hit the same error and report the file
     is_slow = seconds > BUSY_SYNC_SECONDS
     _log.info(
-        "A sync of the log takes {milliseconds} ms: it is waited for in {place}",
+        "WAL fsync takes {milliseconds} ms; running it in {place}",
         milliseconds=round(seconds * 1000, 3),
-        place="a thread, while it takes so long" if is_slow else "the reactor, unless the disk is busy",
+        place="a thread, while the disk is slow" if is_slow else "the reactor, unless the disk is busy",
     )
     return clock.seconds() + BUSY_SECONDS if is_slow else -inf

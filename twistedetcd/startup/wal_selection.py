@@ -34,7 +34,7 @@ class SelectedWAL(NamedTuple):
         for other in found(IWALFactory).values():
             if other.name != self.factory.name and other.exists(self.files, self.directory):
                 raise MemberError(
-                    f"the log in {self.directory} is of the kind {other.name}: start the member with "
+                    f"the WAL in {self.directory} uses the plugin {other.name}: start the member with "
                     f"--wal={other.name}"
                 )
 

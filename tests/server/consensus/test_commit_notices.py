@@ -14,7 +14,7 @@ from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Role, Snapshot
-from twistedetcd.server.consensus.commit_notices import TELL_SECONDS
+from twistedetcd.server.consensus.commit_notices import DELAY_SECONDS
 from twistedetcd.server.consensus.raftnode import RaftNode
 
 ONE, TWO, THREE = 1, 2, 3
@@ -53,7 +53,7 @@ class TellingTests(SynchronousTestCase):
         self.assertIs(Role.LEADER, self.raft.role)
         for member in (TWO, THREE):
             self.hear(MessageType.APP_RESP, index=2, sender=member)
-        self.clock.advance(TELL_SECONDS)
+        self.clock.advance(DELAY_SECONDS)
         self.events.clear()
         self.addCleanup(self.node.stop)
 
@@ -93,9 +93,9 @@ class TellingTests(SynchronousTestCase):
         self.events.clear()
         self.hear(MessageType.APP_RESP, index=3)
         self.assertEqual(["applied"], self.events)
-        self.clock.advance(TELL_SECONDS)
+        self.clock.advance(DELAY_SECONDS)
         self.assertEqual(["applied", (TWO, 0, 3), (THREE, 0, 3)], self.events)
-        self.clock.advance(TELL_SECONDS)
+        self.clock.advance(DELAY_SECONDS)
         self.assertEqual(3, len(self.events))
 
     def test_many_told_first(self) -> None:
@@ -104,7 +104,7 @@ class TellingTests(SynchronousTestCase):
         self.events.clear()
         self.hear(MessageType.APP_RESP, index=4)
         self.assertEqual([(TWO, 0, 4), (THREE, 0, 4), "applied"], self.events)
-        self.clock.advance(TELL_SECONDS)
+        self.clock.advance(DELAY_SECONDS)
         self.assertEqual(3, len(self.events))
 
     def test_applied_during_the_next_save(self) -> None:
@@ -156,7 +156,7 @@ class TellingTests(SynchronousTestCase):
         self.events.clear()
         self.put()
         self.assertEqual([(TWO, 1, 3), (THREE, 1, 3)], self.events)
-        self.clock.advance(TELL_SECONDS)
+        self.clock.advance(DELAY_SECONDS)
         self.assertEqual(2, len(self.events))
 
     def test_told_before_a_read(self) -> None:
@@ -183,7 +183,7 @@ class TellingTests(SynchronousTestCase):
         )
         self.node.flush()
         self.assertEqual([], self.events)
-        self.clock.advance(TELL_SECONDS)
+        self.clock.advance(DELAY_SECONDS)
         self.assertEqual([(TWO, 0, 3), (THREE, 0, 3)], self.events)
         self.wal.release()
         self.assertEqual(3, len(self.events))

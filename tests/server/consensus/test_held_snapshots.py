@@ -68,7 +68,7 @@ class HeldSnapshotTests(SynchronousTestCase):
     def send(self, messages: Sequence[Message]) -> None:
         """Nobody is there."""
 
-    def take_in(self, snapshot: Snapshot) -> Deferred[None]:
+    def save_snapshot(self, snapshot: Snapshot) -> Deferred[None]:
         return self.taking.pop() if self.taking else succeed(None)
 
     def install(self, snapshot: Snapshot) -> Deferred[None]:

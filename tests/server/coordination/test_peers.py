@@ -461,7 +461,7 @@ class QuestionTests(PeersCase):
 
     def test_not_too_many(self) -> None:
         """So many questions may wait."""
-        self.patch(module, "QUESTIONS_MAX", 2)
+        self.patch(module, "RPCS_MAX", 2)
         waiting = [self.peers.ask_leader("lease", b"7") for _ in range(2)]
         self.failureResultOf(self.peers.ask_leader("lease", b"7"), TooManyRequestsError)
         self.peers.stop()

@@ -214,7 +214,7 @@ class CommitterTests(SynchronousTestCase):
             first = self.committer.flush()
             self.put(b"b")
             second = self.committer.flush()
-            self.committer.give_up(Failure(ZeroDivisionError()))
+            self.committer.abort(Failure(ZeroDivisionError()))
             self.failureResultOf(second, ZeroDivisionError)
             stopped = self.committer.stop()
             self.assertNoResult(stopped)

@@ -270,7 +270,7 @@ class PurgeTests(SnapshotCase):
         with capturedLogs() as events:
             self.running.clock.advance(PURGE_SECONDS)
         [event] = [event for event in events if "error" in event]
-        self.assertEqual("Could not purge: {error}", event["log_format"])
+        self.assertEqual("failed to purge old WAL segments or snapshots: {error}", event["log_format"])
         self.assertEqual([], self.running.failures)
         self.wal.purge = self._purge  # type: ignore[method-assign]
         self.running.clock.advance(PURGE_SECONDS)

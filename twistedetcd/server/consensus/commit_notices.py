@@ -8,11 +8,11 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from twistedetcd.raft.types import Message, MessageType
 
-TELL_SECONDS = 0.001
+DELAY_SECONDS = 0.001
 """How long a leader waits for an append that can carry the commit index."""
 
 
-def only_tells(messages: Sequence[Message]) -> bool:
+def is_commit_only(messages: Sequence[Message]) -> bool:
     """Whether messages carry a commit index and no entries."""
     return all(message.type is MessageType.APP and not message.entries for message in messages)
 
@@ -23,28 +23,28 @@ class CommitNotices:
     def __init__(self, clock: IReactorTime, send: Callable[[Sequence[Message]], None]) -> None:
         self._clock = clock
         self._send = send
-        self._untold: dict[int, Message] = {}  # by member
+        self._delayed: dict[int, Message] = {}  # by member
         self._timer: IDelayedCall | None = None
 
-    def put_off(self, messages: Sequence[Message]) -> None:
+    def delay(self, messages: Sequence[Message]) -> None:
         """Queue commit-only messages, keeping the latest for each member."""
         for message in messages:
-            self._untold[message.to] = message
+            self._delayed[message.to] = message
         if self._timer is None:
-            self._timer = self._clock.callLater(TELL_SECONDS, self._tell)
+            self._timer = self._clock.callLater(DELAY_SECONDS, self._flush)
 
     def along_with(self, messages: Sequence[Message]) -> Sequence[Message]:
         """Return ``messages``, preceded by the kept ones to members that get no append among ``messages``."""
-        if not self._untold:
+        if not self._delayed:
             return messages
-        untold, self._untold = self._untold, {}
+        delayed, self._delayed = self._delayed, {}
         self.stop()
         for message in messages:
             if message.type is MessageType.APP:
-                untold.pop(message.to, None)
-        return [*untold.values(), *messages]
+                delayed.pop(message.to, None)
+        return [*delayed.values(), *messages]
 
-    def _tell(self) -> None:
+    def _flush(self) -> None:
         self._timer = None
         self._send(self.along_with(()))
 

@@ -19,8 +19,8 @@ class Leadership:
 
     _log = Logger()
 
-    def __init__(self, ourselves: int) -> None:
-        self._id = f"{ourselves:x}"
+    def __init__(self, local_id: int) -> None:
+        self._id = f"{local_id:x}"
         self._lead, self._role = NOBODY, Role.FOLLOWER
         self.changes = self.late_heartbeats = 0
 

@@ -34,7 +34,7 @@ from twistedetcd.raft.types import (
     Snapshot,
     SoftState,
 )
-from twistedetcd.server.consensus.commit_notices import CommitNotices, only_tells
+from twistedetcd.server.consensus.commit_notices import CommitNotices, is_commit_only
 from twistedetcd.server.consensus.intake import Intake
 from twistedetcd.server.consensus.leadership import Leadership
 from twistedetcd.server.consensus.log_trimmer import COMPACT_EVERY, LogTrimmer
@@ -52,7 +52,7 @@ class Peers(Protocol):
     def shipping(self) -> bool:
         """Whether a snapshot is being sent, or has just arrived: its receiver needs the entries after it."""
 
-    def take_in(self, snapshot: Snapshot) -> Deferred[None]:
+    def save_snapshot(self, snapshot: Snapshot) -> Deferred[None]:
         """Save a received snapshot; fires once it is durable."""
 
     def install(self, snapshot: Snapshot) -> Deferred[None]:
@@ -116,7 +116,7 @@ class RaftNode:
         self._recorded: Deferred[None] | None = None
         self._unsent: Sequence[Message] = ()
         """Messages held until the current Ready is durable and its membership changes are applied."""
-        self._commit_notices = CommitNotices(clock, self._send_told)
+        self._commit_notices = CommitNotices(clock, self._send_delayed)
         self._handed_out = 0
         """The last index passed to the apply loop."""
         self._held_snapshot: Message | None = None
@@ -214,7 +214,7 @@ class RaftNode:
         """Pass the queued reads and proposals to raft, and process the resulting Readys."""
         if self._busy or self._stopped:
             if not self._stopped and (self._awaited or self._saves):
-                self._show_life()
+                self._send_heartbeats()
             return
         if self._held_snapshot is not None and self.applied_index >= self._handed_out:
             held, self._held_snapshot = self._held_snapshot, None
@@ -254,15 +254,15 @@ class RaftNode:
             and self._storage.initial_state()[0].term == raft.term
         )
 
-    def _show_life(self) -> None:
+    def _send_heartbeats(self) -> None:
         """Send heartbeats while waiting for the disk or a change of membership, to prevent an election."""
         heartbeats = self._raft.take_heartbeats()
         if heartbeats:
             self._peers.send(heartbeats)
 
-    def when_advanced(self, go_on: Callable[[], None]) -> None:
+    def when_advanced(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` once raft has advanced past this Ready and accepts a membership change."""
-        self._advanced.append(go_on)
+        self._advanced.append(callback)
 
     # Input from peers. The caller must schedule a `flush` for the end of the turn.
 
@@ -280,7 +280,7 @@ class RaftNode:
             self.intake.adopt(message.entries)
         except RaftError as error:
             self._log.debug(
-                "A {kind} from {sender} was not taken: {error}",
+                "raft rejected a {kind} message from {sender}: {error}",
                 kind=message.type.name,
                 sender=f"{message.sender:x}",
                 error=error,
@@ -341,7 +341,7 @@ class RaftNode:
                     if raft.role is Role.LEADER and not _may_wait(ready):
                         self._send()
                 if ready.snapshot is not None:
-                    self._saving = self._run(self._take_in(ready, ready.snapshot))
+                    self._saving = self._run(self._restore_snapshot(ready, ready.snapshot))
                     return  # still busy
                 if ready.entries or ready.must_sync:
                     saved = self.wal.save(ready.hard_state, ready.entries)
@@ -378,25 +378,25 @@ class RaftNode:
         messages, self._unsent = self._unsent, ()
         self._peers.send(self._commit_notices.along_with(messages))
 
-    def _tell(self) -> None:
+    def _send_or_delay(self) -> None:
         """Send a leader's messages, delaying commit-only ones until the next append."""
-        if not only_tells(self._unsent):
+        if not is_commit_only(self._unsent):
             self._send()
         elif not self._stopped:
-            self._commit_notices.put_off(self._unsent)
+            self._commit_notices.delay(self._unsent)
             self._unsent = ()
 
-    def _send_told(self, messages: Sequence[Message]) -> None:
+    def _send_delayed(self, messages: Sequence[Message]) -> None:
         self._peers.send(messages)  # but not `_unsent`, which may not be durable
 
     def _run(self, coroutine: Coroutine[Any, Any, None]) -> Deferred[None]:
-        return Deferred.fromCoroutine(coroutine).addErrback(self._given_up)
+        return Deferred.fromCoroutine(coroutine).addErrback(self._fail_unless_stopped)
 
-    def _given_up(self, failure: Failure) -> None:
+    def _fail_unless_stopped(self, failure: Failure) -> None:
         if not self._stopped:
             self._fail(failure)
 
-    async def _take_in(self, ready: Ready, snapshot: Snapshot) -> None:
+    async def _restore_snapshot(self, ready: Ready, snapshot: Snapshot) -> None:
         """
         Replace this member's log and store with a received snapshot.
 
@@ -406,7 +406,7 @@ class RaftNode:
 
         After a crash at any point, a restart finds either the complete old state or the snapshot.
         """
-        await self._peers.take_in(snapshot)
+        await self._peers.save_snapshot(snapshot)
         await self.wal.save_snapshot(snapshot.index, snapshot.term, snapshot.conf_state, ready.hard_state)
         if ready.entries:
             await self.wal.save(None, ready.entries)
@@ -416,11 +416,11 @@ class RaftNode:
         self._log_trimmer.reset()
         self._handed_out = snapshot.index
         # Until the store is replaced, this member answers and votes, but applies nothing.
-        self._peers.install(snapshot).addErrback(self._given_up)
+        self._peers.install(snapshot).addErrback(self._fail_unless_stopped)
         self.wal.release_to(snapshot.index)
         self._saving, self._saving_ticks = None, 0
         self._after_save(ready)
-        self._go_on()
+        self._resume()
 
     def _wait_for(self, saved: Deferred[None], ready: Ready) -> None:
         """Resume when a WAL save completes, meanwhile applying committed entries that are durable."""
@@ -435,9 +435,9 @@ class RaftNode:
         self._saving, self._saving_ticks = None, 0
         if not self._stopped:
             self._after_save(ready)
-            self._go_on()
+            self._resume()
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         """Resume the Ready loop, unless a membership change is still waiting to be applied."""
         if not self._awaited:
             self._busy = False
@@ -450,7 +450,7 @@ class RaftNode:
         """Write a snapshot record to the WAL; return whether that succeeded synchronously."""
         self._to_record = None
         state, _ = self._storage.initial_state()
-        assert snapshot.index <= state.commit, "the log would not vouch for it"
+        assert snapshot.index <= state.commit, "the snapshot is beyond the commit index"
         saved = self.wal.save_snapshot(snapshot.index, snapshot.term, snapshot.conf_state, state)
         if not saved.called:
             self._saving = saved.addCallback(self._record_saved).addErrback(self._fail)
@@ -458,19 +458,19 @@ class RaftNode:
         if isinstance(saved.result, Failure):
             saved.addErrback(self._fail)
             return False
-        self._tell_recorded()
+        self._notify_recorded()
         return True
 
     def _record_saved(self, _: None) -> None:
         self._saving, self._saving_ticks = None, 0
         if not self._stopped:
             self._busy = False
-            self._tell_recorded()
+            self._notify_recorded()
             self._campaign()
             self._process()
             self.flush()
 
-    def _tell_recorded(self) -> None:
+    def _notify_recorded(self) -> None:
         recorded, self._recorded = self._recorded, None
         if recorded is not None:
             recorded.callback(None)
@@ -521,18 +521,18 @@ class RaftNode:
         if self._awaited and index >= self._awaited:
             self._awaited = 0
             self._advance()
-            self._go_on()
+            self._resume()
 
     def _advance(self) -> None:
         if self._unsent and self._raft.role is Role.LEADER:
-            self._tell()
+            self._send_or_delay()
         elif self._unsent:
             self._send()  # votes may depend on the membership that was just applied
         self._raft.advance()
         if self._advanced:
             advanced, self._advanced = self._advanced, []
-            for go_on in advanced:
-                go_on()
+            for callback in advanced:
+                callback()
 
     def _answer_reads(self, states: Sequence[ReadState]) -> None:
         self.reads.confirmed(states, self.applied_index)

@@ -24,9 +24,9 @@ Execute = Callable[[Any, Any], None]
 """Executes a read, given the call and its request."""
 
 
-def when_confirmed(call: Any, go_on: Callable[[], None]) -> None:
+def when_confirmed(call: Any, callback: Callable[[], None]) -> None:
     """Run ``callback`` as a read that waits only for a quorum to confirm leadership, not for applying."""
-    go_on()
+    callback()
 
 
 Read = tuple[Execute, Any, Any, float]
@@ -98,8 +98,8 @@ class ReadIndex:
             self._put(now)
         self.failed += len(late)
         if late:
-            self._late.tell(now, [(until, request) for _, _, request, until in late])
-        _tell(late, error)
+            self._late.report(now, [(until, request) for _, _, request, until in late])
+        _fail_reads(late, error)
 
     def _put(self, now: float) -> None:
         self._asked_at = now
@@ -133,7 +133,7 @@ class ReadIndex:
             reads = confirmed.popleft()[1]
             began = self._seconds()
             if reads and reads[0][3] < self._late.since(began):
-                self._late.tell(began, [(until, request) for _, _, request, until in reads])
+                self._late.report(began, [(until, request) for _, _, request, until in reads])
             for done, (execute, call, request, _) in enumerate(reads):
                 try:
                     execute(call, request)
@@ -142,7 +142,7 @@ class ReadIndex:
                     raise
                 except Exception:
                     # A failed read (out of memory, for example) must not affect the others.
-                    self._log.failure("A read could not be carried out")
+                    self._log.failure("failed to execute a linearizable read")
                     call.fail(Code.INTERNAL, "internal error")
             if reads:
                 self.times.add((self._seconds() - began) / len(reads), len(reads))
@@ -151,7 +151,7 @@ class ReadIndex:
         """Fail the reads whose ReadIndex request went to the previous leader."""
         asked, self._asked = self._asked, []
         self._contexts.clear()
-        _tell(asked, LeaderChangedError())
+        _fail_reads(asked, LeaderChangedError())
 
     def fail_all(self, error: EtcdError) -> None:
         """Fail all reads, since the member stops."""
@@ -159,9 +159,9 @@ class ReadIndex:
         self._confirmed.clear()
         self._asked, self.arrived = [], []
         self._contexts.clear()
-        _tell(waiting, error)
+        _fail_reads(waiting, error)
 
 
-def _tell(reads: Sequence[Read], error: EtcdError) -> None:
+def _fail_reads(reads: Sequence[Read], error: EtcdError) -> None:
     for _, call, _, _ in reads:
         call.fail(error.code, error.message)

@@ -38,26 +38,26 @@ class ApplierNegotiation:
         self,
         clock: IReactorTime,
         cluster: Cluster,
-        ourselves: int,
+        local_id: int,
         wanted: str,
         peers: Peers,
         propose: Callable[[str, Message, Waiter | None], None],
     ) -> None:
         self._clock = clock
         self._cluster = cluster
-        self._id = ourselves
+        self._id = local_id
         self._wanted = wanted
         self._peers = peers
         self._propose = propose
         self._timer: IDelayedCall | None = None
         self._term = 0  # incremented on role changes, to ignore stale responses
-        self._told = ""
+        self._logged = ""
         peers.answers[APPLIERS] = lambda body: succeed(wanted.encode())
 
     def lead(self) -> None:
         """Start polling the members; called on becoming leader."""
         self.stop()
-        self._look()
+        self._poll()
 
     def stop(self) -> None:
         """Stop polling the members and ignore outstanding responses."""
@@ -66,11 +66,11 @@ class ApplierNegotiation:
             self._timer.cancel()
             self._timer = None
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self._timer = None
         if self._wanted == self._cluster.appliers:
             return
-        self._timer = self._clock.callLater(LOOK_SECONDS, self._look)
+        self._timer = self._clock.callLater(LOOK_SECONDS, self._poll)
         others = [member for member in self._cluster.members if member.id != self._id]
         asked = [self._ask(member.id) for member in others]
         DeferredList(asked).addCallback(self._answered, others, self._term)
@@ -90,20 +90,20 @@ class ApplierNegotiation:
             if links != self._wanted and (links is not None or has_started(member))
         ]
         if differing:
-            self._tell(", ".join(differing))
+            self._report(", ".join(differing))
             return
         request = AppliersSetRequest(appliers=self._wanted)
         try:
             self._propose(kinds.APPLIERS_SET, request, None)
         except EtcdError as error:  # retried at the next poll
-            self._log.debug("The applier links were not proposed: {error}", error=error)
+            self._log.debug("failed to propose the applier plugins: {error}", error=error)
 
-    def _tell(self, differing: str) -> None:
-        if differing != self._told:
-            self._told = differing
+    def _report(self, differing: str) -> None:
+        if differing != self._logged:
+            self._logged = differing
             self._log.warn(
-                "the applier links stay {agreed!r} until all members are started with --applier={wanted!r}; "
-                "these were not, or do not answer: {members}",
+                "applier plugins remain {agreed!r} until all members are started with --applier={wanted!r}; "
+                "members that differ or are unreachable: {members}",
                 agreed=self._cluster.appliers,
                 wanted=self._wanted,
                 members=differing,

@@ -10,8 +10,7 @@ rejects that peer RPC, which identifies it too. The rules for an entry kind that
    has run but never replied. A member that never started blocks nothing.
 
 To add a kind, list it in `twistedetcd.apply.request.SUPPORTED_KINDS` and await `Capabilities.check` before
-each
-proposal. A new meaning for an existing kind needs its own capability name.
+each proposal. A new meaning for an existing kind needs its own capability name.
 """
 
 from __future__ import annotations
@@ -58,7 +57,7 @@ class Capabilities:
     Args:
         clock: Schedules retries.
         cluster: The members.
-        ourselves: This member's id.
+        local_id: This member's id.
         peers: Sends the peer RPCs.
         saved: Keeps the replies across restarts.
     """
@@ -66,11 +65,11 @@ class Capabilities:
     _log = Logger()
 
     def __init__(
-        self, clock: IReactorTime, cluster: Cluster, ourselves: int, peers: Peers, saved: SavedReplies
+        self, clock: IReactorTime, cluster: Cluster, local_id: int, peers: Peers, saved: SavedReplies
     ) -> None:
         self._clock = clock
         self._cluster = cluster
-        self._id = ourselves
+        self._id = local_id
         self._peers = peers
         self._save = saved.save
         self._known: dict[int, frozenset[str]] = {}

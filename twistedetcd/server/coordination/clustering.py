@@ -204,11 +204,11 @@ class Clustering:
     def missing(self) -> str:
         """Return why the cluster state prevents serving clients, or an empty string."""
         if not self._publishing.done:
-            return "its name and its URLs for clients are not in the log yet"
+            return "its name and client URLs have not been published to the cluster yet"
         if not self._cluster.version:
             return (
-                "it knows no version of the cluster; if others were restored from a snapshot, it has to be "
-                "restored from that, too"
+                "the cluster version is unknown; if the other members were restored from a snapshot, "
+                "restore this member from the same snapshot"
             )
         return ""
 
@@ -216,8 +216,8 @@ class Clustering:
         """Update this member's role and its peers after a change of membership."""
         self.alone = self._node.raft.alone
         self.configuration = self._node.raft.status().configuration
-        ourselves = self._cluster.member(self._id)
-        self.learner = ourselves is not None and ourselves.is_learner
+        local_member = self._cluster.member(self._id)
+        self.learner = local_member is not None and local_member.is_learner
         self.peers.members_changed()
         self.capabilities.learn()
         if self._cluster.is_removed(self._id) and self._leaving is None:

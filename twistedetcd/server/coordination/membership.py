@@ -96,7 +96,6 @@ class Membership:
         self.not_promoted: Counter[str] = Counter()
         peers.answers[PROMOTE] = self._answer_promote
 
-
     def add(self, peer_urls: Sequence[str], learner: bool) -> tuple[Member, Deferred[None]]:
         """Propose adding a member; return the new member and a Deferred for the outcome."""
         urls = tuple(sorted(peer_urls))
@@ -165,7 +164,7 @@ class Membership:
             steady = self._steady()
             missing = [voter for voter in self._cluster.voters if voter.id not in steady]
             self._log.warn(
-                "no member is {change} now: {refusal}; voters that stop, or were not connected all the time "
+                "member cannot be {change}: {refusal}; voters that are stopping or have not been connected "
                 "for {seconds:g} s: {missing}",
                 change=change,
                 refusal=refusal.message,
@@ -214,21 +213,21 @@ class Membership:
         refused = self._cluster.apply(change)
         self._node.raft.apply_conf_change(change if refused is None else change._replace(node_id=NOBODY))
         if refused is None:
-            self._tell(change, before)
+            self._report(change, before)
             self._changed()
         waiting = self._waiting.pop(change.id, None)
         if waiting is not None:
             done, result = waiting[1], refused
             self._node.when_advanced(lambda: done.callback(None) if result is None else done.errback(result))
 
-    def _tell(self, change: ConfChange, before: Member | None) -> None:
-        ourselves = f"{self._id:x}"
+    def _report(self, change: ConfChange, before: Member | None) -> None:
+        local_id = f"{self._id:x}"
         after = self._cluster.member(change.node_id)
         if before is None and after is not None:
             log_event(
                 self._log.info,
                 "added member",
-                local_member_id=ourselves,
+                local_member_id=local_id,
                 added_peer_id=f"{after.id:x}",
                 added_peer_peer_urls=list(after.peer_urls),
                 added_peer_is_learner=after.is_learner,
@@ -237,7 +236,7 @@ class Membership:
             log_event(
                 self._log.info,
                 "removed member",
-                local_member_id=ourselves,
+                local_member_id=local_id,
                 removed_remote_peer_id=f"{before.id:x}",
                 removed_remote_peer_urls=list(before.peer_urls),
                 removed_remote_peer_is_learner=before.is_learner,
@@ -246,13 +245,13 @@ class Membership:
             log_event(
                 self._log.info,
                 "promote member",
-                local_member_id=ourselves,
+                local_member_id=local_id,
                 promoted_member_id=f"{after.id:x}",
             )
         log_event(
             self._log.info,
             "applied a configuration change through raft",
-            local_member_id=ourselves,
+            local_member_id=local_id,
             raft_conf_change=_NAMES[change.type],
             raft_conf_change_node_id=f"{change.node_id:x}",
         )

@@ -54,7 +54,7 @@ SNAPSHOTS_MAX = 16  # concurrent outgoing snapshots
 AGAIN_SECONDS = 0.5  # initial backoff after a failed snapshot transfer
 AGAIN_SECONDS_MAX = 5.0  # the backoff doubles up to this limit
 CATCH_UP_SECONDS = 30.0  # how long the entries after a sent snapshot are retained
-QUESTIONS_MAX = 1000  # concurrent peer RPCs to the leader
+RPCS_MAX = 1000  # concurrent peer RPCs to the leader
 ASK_SECONDS = 1.0  # timeout per attempt, before retrying with the current leader
 ASK_AGAIN_SECONDS = 0.05
 _AGAIN = {
@@ -95,7 +95,7 @@ class Peers:
         self,
         clock: IReactorTime,
         transport: IPeerTransport,
-        ourselves: int,
+        local_id: int,
         cluster_id: int,
         cluster: Cluster,
         wake: Callable[[], None],
@@ -103,20 +103,20 @@ class Peers:
         exchange: SnapshotTransfer,
         lead: Callable[[], int],
         removed: Callable[[], None],
-        vet: Callable[[Entry], Entry | None],
+        validate: Callable[[Entry], Entry | None],
         request_timeout_seconds: float,
     ) -> None:
         self._clock = clock
         self._transport = IPeerTransport(transport)
-        self.member_id = ourselves
+        self.member_id = local_id
         self.cluster_id = cluster_id
         self._cluster = cluster
         self._wake = wake
         self._hurry = hurry
         self._stepped = False
         self._lead = lead
-        self._told_removed = removed
-        self._vet = vet
+        self._on_removed = removed
+        self._validate = validate
         self._request_timeout_seconds = request_timeout_seconds
         self._node: RaftNode | None = None
         self._exchange = exchange
@@ -252,7 +252,9 @@ class Peers:
     def _not_shipped(self, failure: Failure, message: Message) -> None:
         if not failure.check(StoppedError):
             self._log.warn(
-                "No snapshot for member {to}: {error}", to=f"{message.to:x}", error=failure.getErrorMessage()
+                "failed to send a snapshot to member {to}: {error}",
+                to=f"{message.to:x}",
+                error=failure.getErrorMessage(),
             )
         self._shipped(message.to, False)
 
@@ -296,14 +298,14 @@ class Peers:
                 return  # an error would make the forwarding member believe that it was removed
             raise MemberRemovedError
         if message.to != self.member_id:
-            self._log.warn("Dropped a message for member {to}, which is not this one", to=f"{message.to:x}")
+            self._log.warn("dropped a raft message addressed to another member, {to}", to=f"{message.to:x}")
             return
         # Raft reserves these sender ids for local use, and a snapshot must come with its data.
         if message.sender in (APPEND_THREAD, APPLY_THREAD) or message.type is MessageType.SNAP:
-            self._log.warn("Dropped a {kind} that no member sends", kind=message.type.name)
+            self._log.warn("dropped an invalid {kind} message from a peer", kind=message.type.name)
             return
         if message.type is MessageType.PROP:
-            entries = tuple(filter(None, map(self._vet, message.entries)))
+            entries = tuple(filter(None, map(self._validate, message.entries)))
             if not entries:
                 return
             message = message._replace(entries=entries)
@@ -346,7 +348,7 @@ class Peers:
     def removed(self) -> None:
         """See `IRaftReceiver.removed`."""
         if not self._stopped:
-            self._told_removed()
+            self._on_removed()
 
     # Peer RPCs.
 
@@ -384,7 +386,7 @@ class Peers:
             EtcdError: The leader's error; `NoLeaderError` or `TimeoutError` if no leader was reached.
             TooManyRequestsError: Too many RPCs are in flight.
         """
-        if self._asking >= QUESTIONS_MAX:
+        if self._asking >= RPCS_MAX:
             return fail(TooManyRequestsError())
         self._asking += 1
         until = self._clock.seconds() + self._request_timeout_seconds

@@ -37,7 +37,7 @@ class AttributePublisher:
         self._propose = propose
         self._timer: IDelayedCall | None = None
         self._pause_seconds = AGAIN_SECONDS
-        self._stopped = self._told = False
+        self._stopped = self._logged = False
 
     @property
     def done(self) -> bool:
@@ -72,8 +72,8 @@ class AttributePublisher:
 
     def reply(self, message: bytes) -> None:
         """Log the first successful publication. A removed member's request succeeds without effect."""
-        if self.done and not self._told:
-            self._told = True
+        if self.done and not self._logged:
+            self._logged = True
             log_event(
                 self._log.info,
                 "published local member to cluster through raft",
@@ -85,4 +85,4 @@ class AttributePublisher:
     def fail(self, code: Code, message: str) -> None:
         """Log a failed attempt to publish the member's attributes."""
         if not self._stopped and not self.done:
-            self._log.warn("Could not publish what this member is called: {reason}", reason=message)
+            self._log.warn("failed to publish this member's name and client URLs: {reason}", reason=message)

@@ -37,7 +37,7 @@ class TickAdvance:
     def start(self) -> None:
         """Start polling for connected peers."""
         self._until = self._clock.seconds() + LOOK_SECONDS_MAX
-        self._timer = self._clock.callLater(LOOK_SECONDS, self._look)
+        self._timer = self._clock.callLater(LOOK_SECONDS, self._poll)
 
     def stop(self) -> None:
         """Stop polling for connected peers."""
@@ -45,11 +45,11 @@ class TickAdvance:
             self._timer.cancel()
             self._timer = None
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self._timer = None
         if self._led() or self._clock.seconds() > self._until:
             return
         if self._heard() > 1:
             self._hasten()
         else:
-            self._timer = self._clock.callLater(LOOK_SECONDS, self._look)
+            self._timer = self._clock.callLater(LOOK_SECONDS, self._poll)

@@ -26,13 +26,13 @@ class LeadershipTransfer:
         self,
         clock: IReactorTime,
         cluster: Cluster,
-        ourselves: int,
+        local_id: int,
         active_since: Callable[[int], float | None],
         wake: Callable[[], None],
     ) -> None:
         self._clock = clock
         self._cluster = cluster
-        self._id = ourselves
+        self._id = local_id
         self._active_since = active_since
         self._wake = wake
         self._stopped = False

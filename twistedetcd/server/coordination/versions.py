@@ -46,7 +46,7 @@ class Versions:
         self,
         clock: IReactorTime,
         cluster: Cluster,
-        ourselves: int,
+        local_id: int,
         own: str,
         peers: Peers,
         propose: Callable[[str, Message, Waiter | None], None],
@@ -54,7 +54,7 @@ class Versions:
     ) -> None:
         self._clock = clock
         self._cluster = cluster
-        self._id = ourselves
+        self._id = local_id
         self._own = own
         self._peers = peers
         self._propose = propose
@@ -88,7 +88,7 @@ class Versions:
         """Start polling the members' versions; called on becoming leader."""
         self._term += 1
         if self._timer is None:
-            self._look()
+            self._poll()
 
     def stop(self) -> None:
         """Stop polling the members' versions and ignore outstanding responses."""
@@ -97,8 +97,8 @@ class Versions:
             self._timer.cancel()
             self._timer = None
 
-    def _look(self) -> None:
-        self._timer = self._clock.callLater(LOOK_SECONDS, self._look)
+    def _poll(self) -> None:
+        self._timer = self._clock.callLater(LOOK_SECONDS, self._poll)
         others = [member.id for member in self._cluster.members if member.id != self._id]
         asked = [self._ask(number) for number in others]
         DeferredList(asked).addCallback(self._answered, others, self._term)
@@ -130,4 +130,4 @@ class Versions:
         try:
             self._propose(kind, request, None)
         except EtcdError as error:
-            self._log.debug("The cluster's version was not proposed: {error}", error=error)
+            self._log.debug("failed to propose the cluster version: {error}", error=error)

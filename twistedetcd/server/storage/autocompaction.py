@@ -55,10 +55,10 @@ class AutoCompaction:
         self._last = 0
         """The last revision that was compacted."""
         interval = min(retention.seconds, INTERVAL_SECONDS_MAX)
-        self._look_seconds = interval / LOOKS if retention.seconds else REVISION_LOOK_SECONDS
+        self._poll_seconds = interval / LOOKS if retention.seconds else REVISION_LOOK_SECONDS
         self._interval = interval
         self._due = 0.0
-        kept = int(retention.seconds / self._look_seconds) + 1 if retention.seconds else 1
+        kept = int(retention.seconds / self._poll_seconds) + 1 if retention.seconds else 1
         self._noted: deque[int] = deque(maxlen=kept)
 
     def start(self) -> None:
@@ -74,9 +74,9 @@ class AutoCompaction:
 
     def _note(self) -> None:
         self._noted.append(self._revision())
-        self._timer = self._clock.callLater(self._look_seconds, self._look)
+        self._timer = self._clock.callLater(self._poll_seconds, self._poll)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         if self._retention.seconds:
             revision = self._noted[0] if self._clock.seconds() >= self._due else 0
         else:

@@ -54,7 +54,7 @@ class Committer:
         self._interval_seconds = interval_seconds
         self._operations_max = operations_max
         self._timer: IDelayedCall | None = None
-        self._given_up: Failure | None = None
+        self._aborted: Failure | None = None
         self._writing = False
         self._held = False
         self.busy = False
@@ -85,8 +85,8 @@ class Committer:
         ``mark`` commits the consistent index even if the applied entries wrote nothing. Use it only between
         entries.
         """
-        if self._given_up is not None:
-            return fail(self._given_up)
+        if self._aborted is not None:
+            return fail(self._aborted)
         if mark:
             self._stamp()
         if not self._pending.operations and not self._writing:
@@ -100,7 +100,7 @@ class Committer:
     def _seal(self) -> None:
         pending = self._pending
         ready = pending.operations and pending.whole and not self._held
-        if self._writing or self._given_up is not None or not ready:
+        if self._writing or self._aborted is not None or not ready:
             return
         self._stamp()
         operations = self._pending.operations
@@ -146,19 +146,19 @@ class Committer:
     def _refused(self, failure: Failure) -> None:
         self._writing = self.busy = False
         waiting, self._waiting = self._waiting, []
-        self.give_up(failure)
+        self.abort(failure)
         for done in waiting:
             done.errback(failure)
         self._failed(failure)
 
-    def give_up(self, failure: Failure) -> None:
+    def abort(self, failure: Failure) -> None:
         """
         Stop committing, because the open batch may hold part of an entry or follow a lost batch.
 
         A batch in flight completes; waiters for the next one get ``failure``.
         """
-        if self._given_up is None:
-            self._given_up = failure
+        if self._aborted is None:
+            self._aborted = failure
             self._cancel_timer()
             waiting, self._waiting_next = self._waiting_next, []
             for done in waiting:
@@ -172,13 +172,13 @@ class Committer:
             BackendError: The final commit failed.
         """
         self._cancel_timer()
-        if self._given_up is None:
+        if self._aborted is None:
             return self.flush()
         if not self._writing:
             return succeed(None)
         at_rest: Deferred[None] = Deferred()
         self._waiting.append(at_rest)
-        return at_rest.addErrback(lambda _: None)  # the caller of `give_up` has reported the failure
+        return at_rest.addErrback(lambda _: None)  # the caller of `abort` has reported the failure
 
     def _cancel_timer(self) -> None:
         if self._timer is not None:

@@ -87,7 +87,7 @@ class Defragmentation:
         committer: Committer,
         compacted: Callable[[], Deferred[None]],
         replacement: Callable[[], Replacement],
-        alone: Callable[[Callable[[], Any]], Deferred[Any]],
+        exclusive: Callable[[Callable[[], Any]], Deferred[Any]],
         run_in_writer: RunInThread,
         run_in_worker: RunInThread,
         now: Callable[[], float],
@@ -98,7 +98,7 @@ class Defragmentation:
         self._committer = committer
         self._compacted = compacted
         self._replacement = replacement
-        self._alone = alone
+        self._exclusive = exclusive
         self._run_in_writer = run_in_writer
         self._run_in_worker = run_in_worker
         self._now = now
@@ -144,15 +144,15 @@ class Defragmentation:
         began, before = self._now(), self._pending.size_bytes()
         log_event(self._log.info, "defragmenting", current_db_size_bytes=before)
         replacement = self._replacement()
-        view = await self._alone(self._begin)
+        view = await self._exclusive(self._begin)
         engine = None
         try:
             engine = await self._run_in_worker(replacement.open)
             await self._copy(view, engine)
-            await self._alone(lambda: Deferred.fromCoroutine(self._swap(engine, replacement)))
+            await self._exclusive(lambda: Deferred.fromCoroutine(self._swap(engine, replacement)))
         except BaseException:
             self._backend.forget()
-            await self._run_in_worker(lambda: _give_up(engine, replacement))
+            await self._run_in_worker(lambda: _discard(engine, replacement))
             raise
         finally:
             view.close()
@@ -165,9 +165,9 @@ class Defragmentation:
         )
 
     def _begin(self) -> Deferred[IReadTransaction]:
-        return self._committer.hold().addCallback(self._look)
+        return self._committer.hold().addCallback(self._open_view)
 
-    def _look(self, _: None) -> IReadTransaction:
+    def _open_view(self, _: None) -> IReadTransaction:
         """Open a read transaction on the idle backend, and start recording later writes."""
         view = self._backend.read()
         self._backend.note()
@@ -217,7 +217,7 @@ class Defragmentation:
 
         self._run_in_worker(remove).addErrback(
             lambda failure: self._log.warn(
-                "The files of the old store are left: {reason}", reason=failure.getErrorMessage()
+                "failed to remove the old backend's files: {reason}", reason=failure.getErrorMessage()
             )
         )
 
@@ -236,7 +236,7 @@ def slices_of(view: IReadTransaction) -> Iterator[Batch]:
         yield {bucket: batch}  # even if empty, so that the copy has every bucket
 
 
-def _give_up(engine: IBackend | None, replacement: Replacement) -> None:
+def _discard(engine: IBackend | None, replacement: Replacement) -> None:
     if engine is not None:
         engine.close()
     replacement.discard()

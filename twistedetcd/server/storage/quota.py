@@ -33,7 +33,7 @@ class Quota:
         self.stated = stated or bytes_max or 0
         self._request_bytes_max = self.entry_bytes_max = request_bytes_max
         self._size = size
-        self._room = 0
+        self._free_bytes = 0
         self.on_full: list[Callable[[], None]] = []
         self.on_near: list[Callable[[], None]] = []
         self.measure()
@@ -46,22 +46,22 @@ class Quota:
     @property
     def has_room(self) -> bool:
         """Whether at least a tenth of the quota is free."""
-        return self.bytes_max is None or 10 * self._room >= self.bytes_max
+        return self.bytes_max is None or 10 * self._free_bytes >= self.bytes_max
 
     def measure(self) -> None:
         """Recompute the free space from the store's current size."""
         if self.bytes_max is None:
             return
         was_near = self.near
-        self._room = self.bytes_max - self._size()
-        self.entry_bytes_max = min(self._request_bytes_max, self._room // COST_PER_BYTE_MAX)
+        self._free_bytes = self.bytes_max - self._size()
+        self.entry_bytes_max = min(self._request_bytes_max, self._free_bytes // COST_PER_BYTE_MAX)
         if self.near != was_near:
             _call(self.on_near)
 
     def spend(self, added: int) -> None:
         """Deduct a write's estimated size from the free space."""
-        self._room -= added
-        if added and self._room <= 0:
+        self._free_bytes -= added
+        if added and self._free_bytes <= 0:
             _call(self.on_full)
 
     def check(self, kind: str, request: Any, length: int) -> None:
@@ -72,7 +72,7 @@ class Quota:
             NoSpaceError: The request would exceed the quota.
             RequestTooLargeError: The entry exceeds the request size limit.
         """
-        if self.near and (added := cost(kind, request)) and added >= self._room:
+        if self.near and (added := cost(kind, request)) and added >= self._free_bytes:
             _call(self.on_full)
             raise NoSpaceError
         if length > self._request_bytes_max:

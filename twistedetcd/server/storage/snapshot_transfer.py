@@ -35,7 +35,7 @@ from twistedetcd.server.storage.snapshot_stats import SnapshotStats
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.statistics import Histogram
 
-COMING_MAX = 4  # concurrent incoming snapshots, from the current and former leaders
+INCOMING_MAX = 4  # concurrent incoming snapshots, from the current and former leaders
 IMAGE_BYTES_MAX = 100 * 1024**3  # size of an incoming snapshot
 
 
@@ -135,7 +135,7 @@ class SnapshotTransfer:
         self._slices.stop()
         return self._one_at_a_time.run(lambda: None)
 
-    def alone(self, work: Callable[[], Any]) -> Deferred[Any]:
+    def exclusive(self, work: Callable[[], Any]) -> Deferred[Any]:
         """Run ``work`` while no database snapshot is being opened or installed."""
         return self._one_at_a_time.run(work)
 
@@ -175,8 +175,8 @@ class SnapshotTransfer:
             TooManyRequestsError: `INCOMING_MAX` snapshots are already being received.
             OSError: The snapshot file cannot be created.
         """
-        assert message.snapshot is not None, "it announces none"
-        if self._coming >= COMING_MAX:
+        assert message.snapshot is not None, "the message has no snapshot"
+        if self._coming >= INCOMING_MAX:
             raise TooManyRequestsError
         receiving = self._images.receive(message.snapshot.index, IMAGE_BYTES_MAX)
         self._coming += 1

@@ -145,7 +145,7 @@ class Snapshots:
             )
             if segments or snapshots:
                 self._log.info(
-                    "purged {segments} segments of the log and {snapshots} snapshots",
+                    "purged {segments} WAL segments and {snapshots} snapshots",
                     segments=segments,
                     snapshots=snapshots,
                 )
@@ -153,6 +153,6 @@ class Snapshots:
     def _removed(self, result: Failure | None) -> None:
         if result is not None:
             # Leftover files are harmless, and a broken disk will fail a later write.
-            self._log.warn("Could not purge: {error}", error=result.value)
+            self._log.warn("failed to purge old WAL segments or snapshots: {error}", error=result.value)
         if not self._stopped:
             self._timer = self._clock.callLater(PURGE_SECONDS, self._purge)
