@@ -1,6 +1,5 @@
 """
-backends: engines that keep buckets of ordered keys, each behind `IBackend` and found as a plugin.
+Storage backends: plugins that implement `IBackend`, an ordered key-value store with buckets.
 
-Yours to change: add an engine (one module, a line in ``twisted/plugins/``).
-With care: what is durable when ``write`` returns.
+Each is registered in ``twisted/plugins/``.  A durable backend must sync a batch before ``write`` returns.
 """

@@ -41,7 +41,7 @@ except ImportError:
 CACHE_BYTES = 64 << 20
 CACHE_BYTES_MIN = 1 << 20
 LOG_FILE_BYTES = 16 << 20
-"""The length of a log file, and how much is logged between two checkpoints, which make older files go."""
+"""The size of a transaction log file, and the log volume between checkpoints, which delete older files."""
 _SCAN_RECORDS = 128  # limits on what a range reads while it holds the mutex
 _SCAN_BYTES = 256 << 10
 _KEY_BYTES_MAX = 500
@@ -113,14 +113,10 @@ class BerkeleyDBView:
 @implementer(IBackend, IBoundedBatches)
 class BerkeleyDBBackend:
     """
-    A Berkeley DB environment with one file.
-
-    Args:
-        directory: The environment's directory is made here.
-        cache_bytes: The size of the page cache.
+    A backend that keeps a Berkeley DB environment with one database file under ``directory``.
 
     Raises:
-        BackendError: Locked by another process, of another format, or not readable.
+        BackendError: The database is locked by another process, unreadable, or in an unknown format.
     """
 
     durable = True
@@ -133,7 +129,7 @@ class BerkeleyDBBackend:
         self.mutex = FairLock()
         """Guards the file and the undo logs."""
         self._undo_logs: list[UndoLog] = []
-        """Oldest first.  The last one is always maintained, for views that are opened during a write."""
+        """Undo logs, oldest first.  The last is always maintained, for views opened during a write."""
         try:
             _prepare(home)
             environment.set_cachesize(cache_bytes >> 30, cache_bytes & (1 << 30) - 1)
@@ -232,7 +228,7 @@ class BerkeleyDBBackend:
         for undo in self._undo_logs:
             undo.close()
         with suppress(db.DBError):
-            self.environment.txn_checkpoint()  # so that the next start has nothing to do again
+            self.environment.txn_checkpoint()  # avoids log replay at the next start
         with suppress(db.DBError):
             self.environment.close()
         os.close(self._lock)
@@ -240,10 +236,9 @@ class BerkeleyDBBackend:
 
 def _prefix(bucket: bytes) -> bytes:
     """
-    Return what the keys of a bucket begin with.
+    Return a bucket's key prefix.
 
-    Short names come last.  So the records of ``key``, which come in ascending order, are at the end of the
-    tree, where full pages are left behind instead of halves.
+    Short names sort last, so writes to the ``key`` bucket append to the tree and leave pages full.
     """
     return bytes((255 - len(bucket),)) + bucket
 
@@ -261,15 +256,14 @@ def _bucket_ends(file: RecordFile) -> dict[bytes, bytes]:
 
 def _prepare(home: str) -> None:
     """
-    Make the directory ready to be read.
+    Create the environment directory, fsync its files, and evict them from the page cache.
 
-    What a failed sync has lost may still read back, since Linux keeps the pages and takes them for
-    synced.  So all is synced, and then forgotten by the system: what is read next is on the disk, and the
-    recovery does the rest again.
+    After a failed fsync, Linux keeps unwritten pages cached and marks them clean.  Eviction makes recovery
+    see what is really on disk and redo the lost writes.
     """
     os.makedirs(home, mode=0o700, exist_ok=True)
     for name in os.listdir(home):
-        if name.startswith("__db."):  # pages for the views of a process that has ended
+        if name.startswith("__db."):  # temporary pages left by an earlier process
             os.remove(os.path.join(home, name))
             continue
         descriptor = os.open(os.path.join(home, name), os.O_RDWR)
@@ -282,7 +276,7 @@ def _prepare(home: str) -> None:
 
 
 def _reason(error: Exception) -> str:
-    """Berkeley DB's errors are a number and a text."""
+    """Return the message of a Berkeley DB error without its error code."""
     return str(error.args[1]) if len(error.args) > 1 else str(error)
 
 
@@ -294,7 +288,7 @@ def _cache_bytes(text: str) -> int:
 
 @implementer(IPlugin, IBackendFactory)
 class BerkeleyDBFactory:
-    """``--backend berkeleydb``."""
+    """The plugin for ``--backend berkeleydb``."""
 
     name = "berkeleydb"
     help = "Berkeley DB: a B-tree with a log of its own; needs pip install 'twistedetcd[berkeleydb]'."

@@ -1,8 +1,8 @@
 """
 LMDB, the default backend; see ``docs/storage-format.md``.
 
-The whole address space is reserved at open, since resizing the map under a reader kills it.  One writer
-thread; few readers, renewed, never held across batches.
+The whole map is reserved at open, because resizing it would crash active readers.  There is one writer thread
+and a few read transactions, which are renewed after each batch.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from twistedetcd.interfaces import Batch, IBackend, IBackendFactory, IReadTransa
 
 MAP_BYTES = 1 << 40  # address space, not memory: 1 TiB
 MAP_BYTES_MIN = 1 << 20
-WRITTEN_AT_ONCE = 10_000  # to sort or to free more in one go would hold the interpreter lock for too long
+WRITTEN_AT_ONCE = 10_000  # sorting or freeing more records at once would hold the GIL too long
 _BUCKETS_MAX = 64
 _READERS_MAX = 126
-_READERS_BYTES = 8192  # for so many; LMDB lengthens the file if it wants more
-_SCARCE_BYTES = 64 * 1024 * 1024  # as much as a batch may hold
+_READERS_BYTES = 8192  # size of the reader table; LMDB extends the file if necessary
+_SCARCE_BYTES = 64 * 1024 * 1024  # the maximum batch size
 _FILE = "db.lmdb"
 
 
@@ -47,7 +47,7 @@ class LMDBView:
         try:
             self._transaction = self._backend.environment.begin(buffers=False)
         except lmdb.Error as error:
-            self._closed = True  # the last transaction, if there was one, has ended
+            self._closed = True  # any previous transaction has ended
             raise self._backend.unreadable(error) from error
         self._databases = self._backend.databases_in(self._transaction)
 
@@ -104,13 +104,13 @@ class LMDBView:
 
 class _Bucket(NamedTuple):
     database: lmdb._Database
-    created: int  # the transaction that made it; this one, and older views, cannot use the handle
+    created: int  # ID of the creating transaction; only later transactions can use the handle
 
 
 @implementer(IBackend)
 class LMDBBackend:
     """
-    One LMDB file.
+    A backend stored in a single LMDB file.
 
     Args:
         directory: The file's directory, which must exist.
@@ -142,7 +142,7 @@ class LMDBBackend:
         except BackendError:
             os.close(self._lock)
             raise
-        self._buckets: dict[bytes, _Bucket] = {}  # replaced, never changed: views read it meanwhile
+        self._buckets: dict[bytes, _Bucket] = {}  # copy-on-write, because views read it concurrently
         try:
             self.environment = lmdb.open(
                 path,
@@ -183,10 +183,10 @@ class LMDBBackend:
 
     def _commit_again(self) -> None:
         """
-        Write one record again unchanged, so that all that is read is durable.
+        Rewrite one record unchanged, to ensure that the visible state is durable.
 
-        1. LMDB syncs the pages of a commit, then writes the meta page that makes them count, with O_DSYNC.
-        2. If that write fails after the process was killed, the system takes the meta page for synced.
+        1. LMDB syncs a commit's data pages, then writes its meta page with O_DSYNC.
+        2. If that write fails after the process was killed, the kernel still marks the page clean.
         3. The page reads back now, but a power failure would lose it.
 
         The commit made here writes the other meta page.
@@ -202,10 +202,9 @@ class LMDBBackend:
 
     def _fill_up(self, path: str, read_only: bool) -> None:
         """
-        Extend a file that was cut short to the length that its header gives.
+        Pad a truncated file with zeros to the size that its header declares.
 
-        Reading a mapped page behind the end of its file kills the process (SIGBUS).  The pages added here are
-        zeros, which LMDB refuses with an error when it reads them.
+        Reading a mapped page past the end of the file raises SIGBUS, but a zero page is an LMDB error.
         """
         length = (self.environment.info()["last_pgno"] + 1) * self.environment.stat()["psize"]
         if os.path.getsize(path) < length:
@@ -214,7 +213,7 @@ class LMDBBackend:
             os.truncate(path, length)
 
     def databases_in(self, transaction: lmdb.Transaction) -> dict[bytes, lmdb._Database]:
-        """The buckets that a transaction can use, by name."""
+        """Return the handles of the buckets visible to a transaction, by name."""
         number = transaction.id()
         return {name: bucket.database for name, bucket in self._buckets.items() if bucket.created < number}
 
@@ -223,8 +222,8 @@ class LMDBBackend:
 
     def write(self, batch: Batch) -> None:
         try:
-            # New buckets get a transaction of their own, in which they stay empty: so a view that begins
-            # before the handles are known, and does not see them, misses no data.
+            # Create new buckets empty, in a separate transaction, so that a view opened before their handles
+            # are published misses no data.
             unknown = [name for name in batch if name not in self._buckets]
             if unknown:
                 with self.environment.begin(write=True) as transaction:
@@ -251,7 +250,7 @@ class LMDBBackend:
             while part := list(islice(items, WRITTEN_AT_ONCE)):
                 written = [(key, value) for key, value in part if value is not None]
                 if written:
-                    # Records come in ascending order after all present ones: appending fills whole pages.
+                    # New revisions sort after existing ones, and append mode fills pages completely.
                     written.sort()
                     appending = not cursor.last() or bytes(cursor.key()) < written[0][0]
                     cursor.putmulti(written, append=appending)
@@ -266,8 +265,8 @@ class LMDBBackend:
         return (last + 1) * page
 
     def size_in_use_bytes(self) -> int:
-        # The two meta pages, the tree of buckets, and the buckets' pages as of the last batch: counting those
-        # here would take a reader.  The rest of the file is free.
+        # Count the two meta pages, the root database and the buckets.  Bucket pages are cached from the last
+        # batch, because counting them needs a read transaction.
         stat = self.environment.stat()
         size: int = (2 + _pages(stat) + self._bucket_pages) * stat["psize"]
         return size
@@ -326,7 +325,7 @@ def _pages(stat: lmdb._StatDict) -> int:
 
 
 def _space_hint(error: lmdb.Error, path: str) -> str:
-    """A hint that the disk may be full, since LMDB reports a write that was cut short as an I/O error."""
+    """Return a hint if the disk is nearly full, since LMDB reports a short write as an I/O error."""
     if not str(error).endswith((os.strerror(errno.EIO), os.strerror(errno.ENOSPC))):
         return ""
     try:
@@ -338,15 +337,11 @@ def _space_hint(error: lmdb.Error, path: str) -> str:
 
 
 def _allocate(path: str) -> None:
-    """
-    Give LMDB's file of readers its blocks, if it is new.
-
-    LMDB writes to it through memory, and on a disk without room that ends the process by SIGBUS.
-    """
+    """Preallocate a new LMDB lock file.  It is memory-mapped, so a full disk would otherwise cause SIGBUS."""
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except OSError:
-        return  # it is there; or LMDB says what is wrong
+        return  # The file exists, or LMDB will report the error.
     try:
         os.write(descriptor, bytes(_READERS_BYTES))
     except OSError as error:
@@ -364,7 +359,7 @@ def _map_bytes(text: str) -> int:
 
 @implementer(IPlugin, IBackendFactory)
 class LMDBFactory:
-    """``--backend lmdb``."""
+    """The plugin for ``--backend lmdb``."""
 
     name = "lmdb"
     help = "LMDB: a memory-mapped B+ tree on disk; the default."

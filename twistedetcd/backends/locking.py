@@ -13,18 +13,15 @@ LOCK_FILE = "db.lock"
 
 def locked(lock_path: str, path: str, shared: bool = False) -> int:
     """
-    Lock a store against other processes, and other backends of this one.
+    Lock a database against any other opener, and return the descriptor that holds the lock until closed.
 
     Args:
-        lock_path: The file that is locked; it is made, and stays.
-        path: The store's, for errors.
+        lock_path: The lock file, which is created if necessary and never deleted.
+        path: The database path, for error messages.
         shared: Exclude only writers.  This needs no write access, but the file must exist.
 
-    Returns:
-        The descriptor; closing it ends the lock.
-
     Raises:
-        BackendError: The store is in use, or the file cannot be opened.
+        BackendError: The database is in use, or the lock file cannot be opened.
     """
     try:
         descriptor = os.open(lock_path, os.O_RDONLY if shared else os.O_RDWR | os.O_CREAT, 0o600)

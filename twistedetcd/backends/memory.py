@@ -1,4 +1,4 @@
-"""An engine without a disk: for tests, simulations and embedded members whose data need not last."""
+"""An in-memory backend for tests, simulations and embedded members that need no persistence."""
 
 from __future__ import annotations
 
@@ -19,9 +19,7 @@ _CHUNK = 1000  # pairs taken from a tree at a time, under the lock
 
 @implementer(IReadTransaction)
 class MemoryView:
-    """
-    A view that does not change: before the writer changes a key, it saves the old value here.
-    """
+    """A read transaction that stays isolated by keeping the old value of every key written since it began."""
 
     def __init__(self, backend: MemoryBackend) -> None:
         self._backend = backend
@@ -59,7 +57,7 @@ class MemoryView:
     def _chunk(
         self, bucket: bytes, start: bytes, end: bytes | None, after: bool
     ) -> list[tuple[bytes, bytes | None]]:
-        """The next keys, with ``None`` for those that this view does not see."""
+        """Return the next chunk of pairs, with ``None`` values for keys invisible to this view."""
         with self._backend.lock:
             tree = self._backend.buckets.get(bucket)
             if tree is None:
@@ -84,13 +82,13 @@ class MemoryView:
             self._buckets = sorted(self._backend.buckets)
 
     def close(self) -> None:
-        with self._backend.lock:  # the writer may be going through the views
+        with self._backend.lock:  # the writer may be iterating over the views
             self._backend.views.discard(self)
 
 
 @implementer(IBackend)
 class MemoryBackend:
-    """Buckets in B-trees.  Nothing survives the process."""
+    """A non-durable backend that keeps each bucket in an in-memory B-tree."""
 
     durable = False
 
@@ -130,7 +128,7 @@ class MemoryBackend:
 
 @implementer(IPlugin, IBackendFactory)
 class MemoryFactory:
-    """``--backend memory``."""
+    """The plugin for ``--backend memory``."""
 
     name = "memory"
     help = "In memory: fast, and gone when the process ends (the log is still replayed)."

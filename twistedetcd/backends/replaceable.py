@@ -1,4 +1,4 @@
-"""An engine whose place another one with the same content may take while it is read and written."""
+"""A backend proxy whose target can be swapped for a copy while in use, as defragmentation requires."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from twistedetcd.interfaces import Batch, IBackend, IBoundedBatches, IReadTransa
 
 @implementer(IReadTransaction)
 class ReplaceableView:
-    """A view of the engine that was there when it was opened or renewed."""
+    """A read transaction on the backend that was current when it was opened or last renewed."""
 
     get: Callable[[bytes, bytes], bytes | None]
     get_many: Callable[[bytes, Sequence[bytes]], list[bytes]]
@@ -27,7 +27,7 @@ class ReplaceableView:
     def _begin(self) -> None:
         self._engine = self._backend.engine
         self._view = view = self._engine.read()
-        # The engine's own methods, so that a read costs no more than without this.
+        # Bind the methods directly, so that the proxy adds no overhead to reads.
         self.get, self.get_many, self.range, self.buckets = view.get, view.get_many, view.range, view.buckets
         self._backend.begun(self._engine)
 
@@ -50,22 +50,14 @@ class ReplaceableView:
 
 @implementer(IBackend, IBoundedBatches)
 class ReplaceableBackend:
-    """
-    Hands everything on to an engine.
-
-    Args:
-        engine: The first one.
-
-    Attributes:
-        engine: The one of now.
-    """
+    """Delegates to the backend in ``engine``, which `replace` can swap at run time."""
 
     def __init__(self, engine: IBackend) -> None:
         self.engine = engine
         self.durable = engine.durable
         bounded = IBoundedBatches(engine, None)
         self.batch_operations_max = sys.maxsize if bounded is None else bounded.batch_operations_max
-        self._views: dict[int, int] = {}  # how many are open, by the id of their engine
+        self._views: dict[int, int] = {}  # number of open views, by id() of their backend
         self._replaced: dict[int, Callable[[], None]] = {}
         self._noted: list[Batch] | None = None
 
@@ -86,30 +78,24 @@ class ReplaceableBackend:
     def close(self) -> None:
         self.engine.close()
 
-    # Replacing it.
+    # Swapping the backend.
 
     def note(self) -> None:
-        """Keep a reference to each batch from now on."""
+        """Start recording written batches."""
         self._noted = []
 
     def noted(self) -> list[Batch]:
-        """Return the batches since the last call; only while no batch is being written, or in its thread."""
+        """Return and clear the recorded batches.  Must not run concurrently with a write."""
         assert self._noted is not None, "nothing is noted"
         noted, self._noted = self._noted, []
         return noted
 
     def forget(self) -> None:
-        """Keep no more batches."""
+        """Stop recording batches."""
         self._noted = None
 
     def replace(self, engine: IBackend, unused: Callable[[], None]) -> None:
-        """
-        Go on with another engine that has the same content.
-
-        Args:
-            engine: The other one.
-            unused: Called once no view of the old one is open any more.
-        """
+        """Switch to a backend with identical content; call ``unused`` once the old one has no open views."""
         old, self.engine = self.engine, engine
         if self._views.get(id(old)):
             self._replaced[id(old)] = unused
@@ -117,11 +103,11 @@ class ReplaceableBackend:
             unused()
 
     def begun(self, engine: IBackend) -> None:
-        """Count a view."""
+        """Register an open view of a backend."""
         self._views[id(engine)] = self._views.get(id(engine), 0) + 1
 
     def ended(self, engine: IBackend) -> None:
-        """Count it no more."""
+        """Unregister a view, and release a replaced backend when its last view closes."""
         self._views[id(engine)] -= 1
         if not self._views[id(engine)]:
             del self._views[id(engine)]

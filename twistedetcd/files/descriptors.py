@@ -1,4 +1,4 @@
-"""File descriptors: how many the process uses, and a warning before there are none left."""
+"""Monitoring of the process's file descriptor usage."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from twistedetcd.util.log_events import log_event
 
 LOOK_SECONDS = 600.0
 MUCH = 0.8
-"""The part of the limit whose use is told."""
+"""The fraction of the file descriptor limit at which a warning is logged."""
 _DESCRIPTORS = "/proc/self/fd"
 
 
 def descriptors_used() -> int | None:
-    """How many file descriptors are open; ``None`` if the system does not say."""
+    """Return the number of open file descriptors, or ``None`` if it is unavailable."""
     try:
         return len(os.listdir(_DESCRIPTORS))
     except OSError:
@@ -26,19 +26,12 @@ def descriptors_used() -> int | None:
 
 
 def descriptors_max() -> int:
-    """How many there may be."""
+    """Return the soft limit on open file descriptors."""
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
 
 class DescriptorWatch:
-    """
-    Looks at intervals whether file descriptors run out.
-
-    Args:
-        clock: For the intervals.
-        used: As `descriptors_used`.
-        limit: As `descriptors_max`.
-    """
+    """Periodically logs a warning while the process is close to its file descriptor limit."""
 
     _log = Logger()
 
@@ -54,14 +47,14 @@ class DescriptorWatch:
         self._timer: IDelayedCall | None = None
 
     def start(self) -> None:
-        """Look now, and again and again."""
+        """Check file descriptor usage now and at every interval."""
         self._timer = self._clock.callLater(LOOK_SECONDS, self.start)
         used, limit = self._used(), self._limit()
         if used is not None and limit != resource.RLIM_INFINITY and used >= MUCH * limit:
             log_event(self._log.warn, "80% of file descriptors are used", used=used, limit=limit)
 
     def stop(self) -> None:
-        """Look no more."""
+        """Stop the periodic check."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -1,4 +1,4 @@
-"""The operating system's files, for `IFiles`."""
+"""The `IFiles` implementation for the local file system."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ FILE_MODE = 0o600
 
 @contextmanager
 def naming(path: str) -> Iterator[None]:
-    """Have the system's errors name a file; those about a descriptor do not."""
+    """Add ``path`` to any `OSError` that lacks a file name, as errors from descriptor operations do."""
     try:
         yield
     except OSError as error:
@@ -29,23 +29,17 @@ def naming(path: str) -> Iterator[None]:
 
 @implementer(IFile)
 class LocalFile:
-    """
-    One open descriptor.
-
-    It stays with its file when the file, or a directory above it, is renamed; ``name`` does not change.
-    The system's errors about a descriptor do not name the file, so the name is added.
-    """
+    """An `IFile` backed by a file descriptor.  ``name`` appears in errors and does not track renames."""
 
     def __init__(self, name: str, descriptor: int) -> None:
         self.name = name
         self._descriptor = descriptor
 
     def read(self, offset: int, length: int) -> bytes:
-        """See `IFile.read`."""
         data = os.pread(self._descriptor, length, offset)
         if len(data) == length or not data:
             return data
-        # One call may return less than is there (a signal, or the kernel's limit of about 2 GiB).
+        # A signal, or the kernel's limit of about 2 GiB, can cause a short read.
         parts = [data]
         missing = length - len(data)
         while missing:
@@ -57,7 +51,6 @@ class LocalFile:
         return b"".join(parts)
 
     def write(self, offset: int, data: bytes) -> None:
-        """See `IFile.write`."""
         try:
             written = os.pwrite(self._descriptor, data, offset)
             if written == len(data):
@@ -70,7 +63,6 @@ class LocalFile:
             raise
 
     def truncate(self, size: int) -> None:
-        """See `IFile.truncate`."""
         try:
             os.ftruncate(self._descriptor, size)
         except OSError as error:
@@ -78,11 +70,9 @@ class LocalFile:
             raise
 
     def size(self) -> int:
-        """See `IFile.size`."""
         return os.fstat(self._descriptor).st_size
 
     def sync(self) -> None:
-        """See `IFile.sync`."""
         try:
             _sync(self._descriptor)
         except OSError as error:
@@ -90,12 +80,11 @@ class LocalFile:
             raise
 
     def lock(self) -> None:
-        """See `IFile.lock`.  It belongs to this open: a second one in this process is refused it, too."""
+        """Take an exclusive, non-blocking ``flock``, which also excludes other opens in this process."""
         fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
     def close(self) -> None:
-        """See `IFile.close`."""
-        # Forgotten first: the kernel may give the number to another file, even when close() fails.
+        # Clear the descriptor first: the kernel may reuse its number even if close() fails.
         descriptor, self._descriptor = self._descriptor, -1
         if descriptor >= 0:
             os.close(descriptor)
@@ -103,10 +92,10 @@ class LocalFile:
 
 def _sync(descriptor: int) -> None:
     """
-    Have the disk keep what was written.
+    Flush a file to stable storage.
 
-    ``fdatasync`` covers the length, which a reader needs, and skips the times.  macOS has none; its ``fsync``
-    leaves data in the disk's cache, and ``F_FULLFSYNC`` does not (fsync(2) there).
+    ``fdatasync`` covers the file size but skips timestamps.  macOS lacks it, and needs ``F_FULLFSYNC`` to
+    flush the drive's cache (see its fsync(2)).
     """
     if hasattr(os, "fdatasync"):
         os.fdatasync(descriptor)
@@ -118,30 +107,26 @@ def _sync(descriptor: int) -> None:
 
 @implementer(IFiles)
 class LocalFiles:
-    """Files of the operating system.  Every call may block; all of them may be made on any thread."""
+    """The local file system.  All methods may block, and may be called from any thread."""
 
     _access = os.O_RDWR
 
     def open(self, path: str, create: bool = False) -> LocalFile:
-        """See `IFiles.open`."""
         flags = self._access | os.O_CLOEXEC
         if create:
             flags |= os.O_CREAT | os.O_EXCL
         return LocalFile(path, os.open(path, flags, FILE_MODE))
 
     def exists(self, path: str) -> bool:
-        """See `IFiles.exists`."""
         return os.path.exists(path)
 
     def list(self, directory: str) -> list[str]:
-        """See `IFiles.list`."""
         try:
             return sorted(os.listdir(directory))
         except FileNotFoundError:
             return []
 
     def make_directory(self, path: str) -> None:
-        """See `IFiles.make_directory`."""
         # os.makedirs() gives its mode to the last directory only, so the parents are made one by one.
         parent = os.path.dirname(os.path.abspath(path))
         if not os.path.isdir(parent):
@@ -155,25 +140,21 @@ class LocalFiles:
                 raise
 
     def rename(self, source: str, target: str) -> None:
-        """See `IFiles.rename`."""
         os.replace(source, target)
 
     def remove(self, path: str) -> None:
-        """See `IFiles.remove`."""
         try:
             os.remove(path)
         except FileNotFoundError:
             return
 
     def remove_directory(self, path: str) -> None:
-        """See `IFiles.remove_directory`."""
         try:
             shutil.rmtree(path)
         except FileNotFoundError:
             return
 
     def sync_directory(self, path: str) -> None:
-        """See `IFiles.sync_directory`."""
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             with naming(path):

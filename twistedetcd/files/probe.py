@@ -9,23 +9,12 @@ from statistics import median
 from twistedetcd.interfaces import IFiles
 
 SYNCS = 5
-_BLOCK = bytes(4096)  # about what a busy turn writes to the log
+_BLOCK = bytes(4096)  # roughly one WAL write under load
 
 
 def median_sync_seconds(files: IFiles, directory: str, seconds: Callable[[], float]) -> float:
     """
-    Write and sync a scratch file, a few times.  Blocks.
-
-    Args:
-        files: The file system.
-        directory: Where to write; the file's name ends in ``.tmp``, and it is removed afterwards.
-        seconds: The clock.
-
-    Returns:
-        The median of `SYNCS` writes with their syncs.
-
-    Raises:
-        OSError: The disk refused.
+    Return the median latency of `SYNCS` writes with fsync to a temporary file in ``directory``.  Blocks.
     """
     path = os.path.join(directory, "probe.tmp")
     files.remove(path)

@@ -1,11 +1,10 @@
 """
-mvcc: keys over time.
+The multi-version key-value store (``store.py``) and its watches (``watch.py``).
 
-A revision is (main, sub): each write transaction takes the next main revision, each change in it the next
-sub.  Every change is a record that is never altered; the index in memory says which record is a key's at a
-given revision.
+A revision is (main, sub): each write transaction takes the next main revision, and each of its changes the
+next sub revision.  Every change is an immutable record.  ``index.py`` maps a key and revision to its record,
+and ``pending.py`` buffers writes until the backend commits them.
 
-Yours to change: how the index is packed, how slow work is sliced.
-With care: what a compaction keeps; upstream's tools compare hashes of it.
-Never: a clock, a thread, a file.
+This package uses no clock, thread or file.  Compaction must keep the same records as etcd's, because etcd's
+tools compare their hashes.
 """

@@ -1,4 +1,4 @@
-"""Reads the events a cohort of watches needs next, once for all of them: whole revisions, in slices."""
+"""Reads past events for a cohort of lagging watches, in whole revisions and bounded slices of work."""
 
 from __future__ import annotations
 
@@ -14,33 +14,28 @@ from twistedetcd.mvcc.store import Store
 from twistedetcd.util.work import SLICE_KEYS
 
 REVISIONS_MAX: Final = 1000
-"""Revisions sent to a watch at once (upstream's number)."""
+"""Maximum revisions sent to a watch in one batch, as in etcd."""
 RECORDS_BYTES_MAX: Final = 256 * 1024
-"""Bytes of records sent to a watch at once, beyond which only the last one's revision is completed."""
+"""Maximum record bytes per batch, exceeded only to complete a revision."""
 OTHERS_MAX: Final = 5_000
-"""Other cohorts that are checked for whether they can go on together with one."""
+"""Maximum number of other cohorts examined for merging per read."""
 JOINING_MAX: Final = 300
-"""Watches of other cohorts that may join one at once."""
+"""Maximum number of watches merged into a cohort per read."""
 
 Found = dict[Group, tuple[list[int], list[bytes]]]
-"""By group: the revisions of the events that it wants, and these events."""
+"""For each watch group, parallel lists of revisions and matching events."""
 
 
 def find_events(
     store: Store, cohort: Interests, last: int, others: dict[int, Interests]
 ) -> Work[tuple[int, Found | None]]:
     """
-    Read the revisions that a cohort needs next, and keep the events that any of its watches wants.
+    Read history up to revision ``last`` or the size limit, and collect the events that match a cohort.
 
-    Args:
-        store: The store whose history is read.
-        cohort: The watches to read for.
-        last: The last revision to read, unless the records are too many.
-        others: Other cohorts; those that need some of the revisions read here are merged into ``cohort``.
+    Cohorts in ``others`` that need some of the same revisions are merged into ``cohort``.
 
     Returns:
-        The last revision that was read, all of it, and the events; ``None`` for these if a compaction came
-        in between, as there may be gaps then.
+        The last fully read revision, and the events (``None`` if a concurrent compaction may have left gaps).
     """
     found: Found = {}
     following = revisions.record_key(cohort.next, 0)
@@ -81,7 +76,7 @@ def _take_along(cohort: Interests, others: dict[int, Interests], reached: int) -
 
 
 def _find(store: Store, cohort: Interests, changes: list[Change], found: Found) -> None:
-    """Add the events that the cohort's groups want to ``found``."""
+    """Add the events that match the cohort's groups to ``found``."""
     for group, wanted in cohort.concerned(changes).items():
         mains, events = found.setdefault(group, ([], []))
         mains += [change.main for change in wanted]

@@ -1,7 +1,7 @@
 """
-Changes of keys, and the events that report them.
+Key changes and their watch events.
 
-An event is an encoded ``mvccpb.Event``, made once for all watches: a put's record goes into it as it is.
+Each ``mvccpb.Event`` is encoded once for all watches, and embeds a put's stored record unchanged.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import NamedTuple
 from twistedetcd.mvcc.revision import is_new
 from twistedetcd.util.varint import varint
 
-_DELETE = b"\x08\x01"  # Event 1, the type; a put's is zero, and not written
+_DELETE = b"\x08\x01"  # Event 1, the type; PUT is zero and omitted
 _KV = b"\x12"  # Event 2
 _PREV_KV = b"\x1a"  # Event 3
 _KEY = b"\x0a"  # KeyValue 1
@@ -20,17 +20,17 @@ _MOD_REVISION = b"\x18"  # KeyValue 3
 _LENGTHS = tuple(varint(length) for length in range(1 << 12))
 
 RecordBefore = Callable[[bytes, int], "bytes | None"]
-"""The record that a key had before a revision, if it had one and it can still be read."""
+"""A function that returns a key's record before a revision, or ``None`` if absent or compacted."""
 
 
 class Options(NamedTuple):
     """
-    Which changes a watch wants, and how.
+    The event filters and options of a watch.
 
     Attributes:
-        puts: Whether it wants to know of puts.
-        deletes: Whether it wants to know of deletes.
-        previous: Whether events shall carry the record that the key had before the revision.
+        puts: Whether to deliver put events.
+        deletes: Whether to deliver delete events.
+        previous: Whether events include the previous key-value pair (``prev_kv``).
     """
 
     puts: bool = True
@@ -40,12 +40,12 @@ class Options(NamedTuple):
 
 class Batch:
     """
-    The events that a watch gets at once: those of one revision or, from the history, of several.
+    Events delivered to a watch together: one revision, or several while it catches up.
 
     Attributes:
-        revision: The store's revision when the batch was made; no event is above it.
-        events: Encoded ``mvccpb.Event`` messages by revision, and in the order of the changes within one.
-        bytes: Their size.
+        revision: The store revision when the batch was built; no event is newer.
+        events: Encoded ``mvccpb.Event`` messages, in the order of the changes.
+        bytes: The total size of the events.
     """
 
     __slots__ = ("bytes", "events", "revision")
@@ -57,14 +57,7 @@ class Batch:
 
 
 class Change:
-    """
-    One change of one key.
-
-    Attributes:
-        main: The revision.
-        key: The key.
-        record: What was put, as a record; ``None`` for a delete.
-    """
+    """A put or delete of ``key`` at revision ``main``.  ``record`` is ``None`` for a delete."""
 
     __slots__ = ("_event", "_event_with_previous", "key", "main", "record")
 
@@ -76,7 +69,7 @@ class Change:
         self._event_with_previous: bytes | None = None
 
     def event(self) -> bytes:
-        """The encoded event."""
+        """Return the change as an encoded ``mvccpb.Event``."""
         event = self._event
         if event is None:
             record = self.record
@@ -89,12 +82,12 @@ class Change:
         return event
 
     def event_with_previous(self, record_before: RecordBefore) -> bytes:
-        """The encoded event, with the record that the key had before."""
+        """Return the change as an encoded ``mvccpb.Event`` with ``prev_kv``, if the key existed."""
         event = self._event_with_previous
         if event is None:
             before = record_before(self.key, self.main)
             if before is None or (self.record is not None and is_new(self.record, self.key, self.main)):
-                event = self.event()  # it may have been deleted and put by one transaction
+                event = self.event()  # One transaction may have deleted and recreated the key.
             else:
                 event = self.event() + _field(_PREV_KV, before)
             self._event_with_previous = event

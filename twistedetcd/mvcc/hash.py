@@ -1,8 +1,8 @@
 """
-The hashes by which members compare their stores (upstream's server/storage/mvcc/hash.go).
+Hashes for consistency checks between members (etcd's server/storage/mvcc/hash.go).
 
-That of the keys is the CRC-32C over the bucket's name and then each record's key and value, in revision
-order.  Two results may be compared when their revision and their compact revision are equal.
+The key-value hash is the CRC-32C of the bucket name and each record's key and value, in revision order.  Two
+hashes are comparable only if their revisions and compact revisions match.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ def hash_records(
     """
     Hash the records up to ``revision``.
 
-    A record at or below the compact revision counts only if a compaction at ``revision`` would keep it and
-    it is no tombstone, so that the hash is the same while a compaction works and after it.  When such a
-    compaction would keep nothing at all, upstream hashes the records that are there; we hash those that
-    remain after the accepted compaction: the same once it is done, and equal on all members before.
+    To keep the hash independent of compaction progress, a record at or below the compact revision is included
+    only if it is live at ``revision``.  If no key is live then, etcd hashes whichever records are present. We
+    hash those that survive the scheduled compaction, which matches etcd once compaction finishes and is equal
+    on all members before that.
     """
     crc = crc32c(KEY)
     kept_at = revision if (yield from _any_at(index, revision)) else max(compact_revision, 0)
@@ -60,13 +60,10 @@ def hash_records(
 
 def hash_others(pending: Pending, crc: int) -> Work[int]:
     """
-    Extend the hash of the keys by the other buckets, so that it covers all that members have in common.
+    Extend the key-value hash with leases, members, cluster version, downgrade state, alarms, users and roles.
 
-    These are leases, members, the cluster version, a downgrade, alarms, users and roles.  The bucket ``meta``
-    is left out: it says how far this member is, which differs between members with the same data.
-
-    The buckets are read as they are when their turn comes, not as they were when the keys were hashed.  So
-    members give the same hash if nothing is changed meanwhile, leases included.
+    The ``meta`` bucket is excluded because it holds per-member progress.  The buckets are read without
+    snapshot isolation, so hashes match only if nothing, including a lease, changes meanwhile.
     """
     for bucket in IMAGE_BUCKETS:
         if bucket not in (KEY, META):
@@ -82,7 +79,7 @@ def hash_others(pending: Pending, crc: int) -> Work[int]:
 
 
 def _any_at(index: Index, revision: int) -> Work[bool]:
-    """Whether any key existed at a revision; nearly always the first one decides."""
+    """Return whether any key existed at a revision.  Checking the first key usually suffices."""
     key, wanted = b"", 1
     while names := index.names(key, b"", wanted):
         if any(index.get_at(name, revision) is not None for name in names):

@@ -1,12 +1,12 @@
 """
-Finds the record of a key, now and at past revisions.
+The in-memory index from a key and revision to a record key.
 
-Two B-trees.  ``live`` has the keys that exist now, and is all that current reads and counts touch.  ``past``
-has the older revisions of a key, side by side in one growing array, so that a write costs the same however
-often the key was written.  Entries are packed bytes: a million keys are no load for the garbage collector.
+The ``live`` B-tree holds the existing keys and serves all current reads.  The ``past`` B-tree holds each
+key's older revisions in one array, so write cost is independent of history length.  Entries are packed bytes,
+which the garbage collector does not track.
 
-How many keys there were a moment ago follows from how many there are, and from those that came or went since.
-So the pages of a long list, which are all read at the revision of the first, need not count the keys again.
+Key counts at recent revisions are derived from the current count and a log of creations and deletions, so a
+paginated list does not recount its range for each page.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.util.trees import OOBTree
 from twistedetcd.util.varint import number_of, varint
 
-_NUMBER = Struct(">q")  # with a sign: PyPy packs one without by way of its long numbers
+_NUMBER = Struct(">q")  # signed, because PyPy packs unsigned values through slow big integers
 _SMALL_VERSIONS = tuple(_NUMBER.pack(version) for version in range(0x80))
 _SLOT = RECORD_KEY_BYTES + 1  # a record key, padded where there is no tombstone mark
 _NO_MARK = b"\0"
@@ -35,11 +35,11 @@ _record_key = itemgetter(_KEY)
 _CREATED_AT = RECORD_KEY_BYTES + 8
 _MAIN_BYTES_MAX = 9  # a main revision has 63 bits
 _FIRST = b"\x20\x01*"
-"""In a record: version 1, and the tag of the value."""
-_SCAN_KEYS = 5000  # keys looked at in one slice of a compaction
+"""The bytes in a record that encode version 1, followed by the tag of the value field."""
+_SCAN_KEYS = 5000  # keys scanned per compaction slice
 PAGE_RECENT_MAX = 1000
 RECENT_MAX = 20_000
-"""How many keys that came or went are remembered: to look at them takes a millisecond or two."""
+"""The number of recent key creations and deletions to keep; scanning them takes 1-2 ms."""
 
 
 class Index:
@@ -47,37 +47,27 @@ class Index:
 
     def __init__(self) -> None:
         self._live: OOBTree[bytes, bytes] = OOBTree()
-        """
-        Each key's record key; behind it version and create revision, unless the key was put only once.
-
-        Then the record key says both.
-        """
+        """Maps a key to its record key, followed by version and create revision if it was overwritten."""
         self._past: OOBTree[bytes, bytearray] = OOBTree()  # key → slots, ascending
         self._compared: tuple[bytes, bytes | None] | None = None
         """
-        The key that `number` looked up last, and what ``live`` has of it; ``None`` once anything changed.
+        The last key and entry that `number` looked up, cached until the next write.
 
-        A transaction mostly puts the key that it compared, and to find it again would cost as much.
+        This saves a lookup, since a transaction usually puts the key that it compared.
         """
         self._recent: deque[tuple[bytes, bytes, int]] = deque(maxlen=RECENT_MAX)
-        """The keys that came (1) or went (-1) last, each after the record key by which it did, ascending."""
-        self._restored = b""  # the last record key of those that were restored
+        """Recent creations (1) and deletions (-1) as (record key, key, delta), oldest first."""
+        self._restored = b""  # the newest record key loaded by restore()
         self.restored_bytes_max = 0
         """The size of the largest record that `restore` was given."""
 
-    # Changes.  Each record key is above all that came before.
+    # Writes.  Record keys must be strictly increasing.
 
     def put(self, key: bytes, record_key: bytes, created: bytes) -> tuple[bytes, int]:
         """
-        Add a put.
+        Index a put, and return the key's create revision (as a varint) and new version.
 
-        Args:
-            key: The key.
-            record_key: Its new record.
-            created: The new revision as a record holds a create revision; kept if the key is new.
-
-        Returns:
-            The create revision for the record, as it was once given, and the version.
+        ``created`` is the put's revision as a varint; it becomes the create revision if the key is new.
         """
         if self._compared is None:
             before = self._live.get(key)
@@ -103,7 +93,7 @@ class Index:
         return created, version
 
     def delete(self, key: bytes, record_key: bytes) -> bool:
-        """Add a tombstone under ``record_key`` (without its mark); false if the key does not exist."""
+        """Add a tombstone at the unmarked ``record_key``; return false if the key does not exist."""
         self._compared = None
         before = self._live.pop(key, None)
         if before is None:
@@ -115,20 +105,15 @@ class Index:
 
     def restore(self, records: Iterable[tuple[bytes, bytes]], lease_of: dict[bytes, int]) -> int | None:
         """
-        Add records found on the disk.
+        Index sorted (record key, record) pairs from the backend, and store each key's lease in ``lease_of``.
 
-        A start reads all of them, so most, which are a put without a lease, are taken apart here and not by
-        protobuf.
-
-        Args:
-            records: Pairs of a record's key and the record, ascending.
-            lease_of: Gets the lease of each key that has one.
+        To speed up startup, puts without a lease are parsed by hand instead of by protobuf.
 
         Returns:
-            The main revision of the last one; ``None`` if there was none.
+            The last record's main revision, or ``None`` if there were no records.
 
         Raises:
-            BackendError: A record does not read back; the backend is damaged.
+            BackendError: A record is corrupt.
         """
         self._compared = None
         insert, after_key, versions = self._live.insert, AFTER_KEY.match, _SMALL_VERSIONS
@@ -137,7 +122,7 @@ class Index:
             size = len(record)
             if size > self.restored_bytes_max:
                 self.restored_bytes_max = size
-            if record_key >= longer:  # from there on a main revision has another byte in a record
+            if record_key >= longer:  # the main revision's varint has grown by a byte
                 main_bytes = min(len(varint(main_of(record_key))), _MAIN_BYTES_MAX)
                 longer = (1 << 7 * main_bytes).to_bytes(8, "big")
             if (
@@ -149,8 +134,8 @@ class Index:
                 and record[0] == 0x0A
                 and (end := record[1] + 2) < 0x82
             ):
-                # Most are the first put of their key: both revisions are as long as this one, and then the
-                # length of the value has its place.
+                # Most records are a key's first put.  Both revisions then have a known length, so the value
+                # length is at a known offset.
                 at = end + 2 * main_bytes + 5
                 if at + 1 < size and record[at - 3 : at] == _FIRST and record[end + main_bytes + 1] == 0x18:
                     value_size = record[at]
@@ -182,11 +167,11 @@ class Index:
         return main_of(record_key)
 
     def _restore(self, key: bytes, record_key: bytes, created: bytes, version: int) -> None:
-        """Add one; ``record_key`` carries the mark if it is a tombstone."""
+        """Index one stored record.  A tombstone's ``record_key`` includes its mark."""
         entry = record_key + _NUMBER.pack(version) + created
         is_put = len(record_key) == RECORD_KEY_BYTES
         if is_put and self._live.insert(key, entry):
-            return  # it is new, as most are
+            return  # the common case: a new key
         before = self._live.pop(key, None)
         if before is not None:
             self._retire(key, before[_KEY] + _NO_MARK)
@@ -202,15 +187,15 @@ class Index:
         else:
             slots += slot
 
-    # Reading the present.  Without an end, none may be excluded: the trees would leave out their last key.
+    # Current reads.  An unbounded range must not set excludemax, or the tree omits its last key.
 
     def get(self, key: bytes) -> bytes | None:
-        """The record key of a key that exists now."""
+        """Return a key's current record key, or ``None`` if the key does not exist."""
         entry: bytes | None = self._live.get(key)
         return None if entry is None else entry[:RECORD_KEY_BYTES]
 
     def number(self, key: bytes, field: str) -> int:
-        """The ``mod_revision``, ``version`` or ``create_revision`` of a key; 0 if it does not exist."""
+        """Return a key's ``mod_revision``, ``version`` or ``create_revision``; 0 if it does not exist."""
         entry = self._live.get(key)
         self._compared = key, entry
         if entry is None:
@@ -224,27 +209,27 @@ class Index:
         return number
 
     def range(self, key: bytes, end: bytes, limit: int = 0) -> list[bytes]:
-        """Record keys of the keys in [``key``, ``end``), in key order; ``end`` empty: all from ``key`` on."""
+        """Return the record keys for [``key``, ``end``) in key order.  An empty ``end`` is unbounded."""
         entries = self._live.itervalues(key, end or None, False, end != b"")
         return list(map(_record_key, islice(entries, limit) if limit else entries))
 
     def keys(self, key: bytes, end: bytes, limit: int) -> list[bytes]:
-        """The keys themselves, as `range` finds them."""
+        """Return the first ``limit`` existing keys in [``key``, ``end``)."""
         return list(islice(self._live.keys(key, end or None, False, end != b""), limit))
 
     def key_at(self, key: bytes, end: bytes, position: int) -> bytes:
-        """The key at this place, from 0, among those that `range` finds."""
+        """Return the key at a zero-based position within [``key``, ``end``)."""
         found: bytes = self._live.keys(key, end or None, False, end != b"")[position]
         return found
 
     def count(self, key: bytes, end: bytes) -> int:
-        """How many keys `range` would find."""
+        """Return the number of existing keys in [``key``, ``end``)."""
         return len(self._live.keys(key, end or None, False, end != b""))
 
     def by_creation(self, key: bytes, end: bytes, last: bool, created_max: int) -> tuple[bytes | None, int]:
-        """As `ITransaction.by_creation`, but the record key, and without the number of all keys."""
+        """Return the record key of the first or last key created by ``created_max``, and the match count."""
         entries = list(self._live.itervalues(key, end or None, False, end != b""))
-        # Read as numbers, the bytes of varints have the order of what they stand for.
+        # Varints read as little-endian integers sort like the values that they encode.
         created = [
             int.from_bytes(entry[_CREATED_AT:] or varint(main_of(entry)), "little") for entry in entries
         ]
@@ -257,10 +242,10 @@ class Index:
         found: bytes = entries[created.index(max(counting) if last else min(counting))]
         return found[:RECORD_KEY_BYTES], len(counting)
 
-    # Reading the past.
+    # Historical reads.
 
     def get_at(self, key: bytes, main: int) -> bytes | None:
-        """The record key of ``key`` at a revision; ``None`` if it did not exist then."""
+        """Return the record key of ``key`` at a revision, or ``None`` if it did not exist then."""
         at = main.to_bytes(8, "big")
         entry = self._live.get(key)
         if entry is not None and entry[:8] <= at:
@@ -274,13 +259,13 @@ class Index:
         return bytes(slots[position : position + RECORD_KEY_BYTES])
 
     def range_at(self, key: bytes, end: bytes, main: int, limit: int = 0) -> tuple[list[bytes], int]:
-        """Record keys in key order at a revision, at most ``limit`` of them, and how many there were."""
+        """Return up to ``limit`` record keys of a range at a revision, in key order, and the total count."""
         names = self.names(key, end, sys.maxsize)
         found = [record_key for name in names if (record_key := self.get_at(name, main)) is not None]
         return found[: limit or None], len(found)
 
     def count_at(self, key: bytes, end: bytes, main: int) -> int | None:
-        """How many keys `range_at` would find; ``None`` if more came and went since than are remembered."""
+        """Count a range's keys at a revision; return ``None`` if it predates the log of recent changes."""
         at, recent = main.to_bytes(8, "big"), self._recent
         if at < self._restored[:8] or (len(recent) == RECENT_MAX and at < recent[0][0][:8]):
             return None
@@ -296,10 +281,9 @@ class Index:
         self, key: bytes, end: bytes, main: int, limit: int
     ) -> tuple[list[bytes], bytes | None] | None:
         """
-        The first ``limit`` record keys at a revision, and the key where the next ones begin, if any do.
+        Return a range's first ``limit`` record keys at a revision, and the next page's first key, if any.
 
-        Returns:
-            ``None`` if keys have come or gone there since, or too many have in all: then `names` has them.
+        Return ``None`` if keys in this page may have been created or deleted since; use `names` instead.
         """
         at = main.to_bytes(8, "big")
         since = list(islice(takewhile(lambda one: one[0][:8] > at, reversed(self._recent)), PAGE_RECENT_MAX))
@@ -316,7 +300,7 @@ class Index:
         return [record_key for record_key in found if record_key is not None], following
 
     def names(self, key: bytes, end: bytes, limit: int) -> list[bytes]:
-        """The first ``limit`` keys in the range that exist or once did, ascending."""
+        """Return the first ``limit`` keys in a range in order, including deleted keys not yet compacted."""
         last = end or None
         live = islice(self._live.keys(key, last, False, last is not None), limit)
         past = islice(self._past.keys(key, last, False, last is not None), limit)
@@ -326,17 +310,16 @@ class Index:
 
     def compact(self, main: int, batch: int) -> Iterator[list[bytes]]:
         """
-        Forget the revisions that no read at ``main`` or above can see.
+        Drop the revisions that are invisible to reads at ``main`` or later.
 
-        A key keeps its newest revision up to ``main``, unless that is a tombstone older than ``main``, and
-        everything above (upstream's key_index.go, ``doCompact``).
+        Each key keeps all revisions after ``main``, and its newest one up to ``main`` unless that is a
+        tombstone older than ``main`` (``doCompact`` in etcd's key_index.go).
 
         Yields:
-            Record keys to remove, at most ``batch`` at a time, and none after many keys without any.  Between
-            two slices the index may change.
+            Lists of zero to ``batch`` record keys to delete.  The index may change between them.
         """
         at = main.to_bytes(8, "big")
-        # No iteration over a tree survives a change to it: take some keys at a time.
+        # Modifying a tree invalidates its iterators, so copy the keys in chunks.
         names: list[bytes] = list(islice(self._past.keys(), _SCAN_KEYS))
         while names:
             dropped: list[bytes] = []
@@ -356,7 +339,7 @@ class Index:
             names = list(islice(self._past.keys(names[-1], None, True), _SCAN_KEYS))
 
     def _forgettable(self, key: bytes, slots: bytearray, at: bytes) -> int:
-        """How many bytes at the front of a key's slots no read at ``at`` or above can see."""
+        """Return the length of the prefix of ``slots`` that is invisible at revision ``at`` or later."""
         entry = self._live.get(key)
         if entry is not None and entry[:8] <= at:
             keep = len(slots)
@@ -366,16 +349,16 @@ class Index:
                 return 0
             if slots[keep + RECORD_KEY_BYTES] != 0 and slots[keep : keep + 8] < at:
                 return keep + _SLOT
-        # A tombstone of this very revision stays, for watches that start at it.
+        # Keep tombstones at the compact revision for watches that start there.
         while keep and slots[keep - _SLOT : keep - _SLOT + 8] == at and slots[keep - 1]:
             keep -= _SLOT
         return keep
 
 
 def _newest(slots: bytearray, at: bytes) -> int:
-    """Where the newest slot up to a main revision begins; negative if all are above."""
+    """Return the offset of the newest slot at or below revision ``at``; negative if there is none."""
     if slots[-_SLOT : 8 - _SLOT] <= at:
-        return len(slots) - _SLOT  # often so: the event of a put has the record before it
+        return len(slots) - _SLOT  # the common case: prev_kv for a new event
     low, high = 0, len(slots) // _SLOT
     while low < high:
         middle = (low + high) // 2
@@ -387,7 +370,7 @@ def _newest(slots: bytearray, at: bytes) -> int:
 
 
 def _record_keys(slots: bytearray) -> list[bytes]:
-    """Slots as record keys, with their marks."""
+    """Convert slots to record keys, keeping tombstone marks."""
     packed = bytes(slots)
     return [
         packed[position : position + (_SLOT if packed[position + RECORD_KEY_BYTES] else RECORD_KEY_BYTES)]

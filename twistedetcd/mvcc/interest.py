@@ -1,4 +1,4 @@
-"""Finds the watches that a changed key concerns."""
+"""Indexes watches by key range, to find those that match a change."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from twistedetcd.mvcc.intervals import IntervalTree
 @implementer(IWatch)
 class Watch:
     """
-    See the contract.
+    A watch on a key or key range.
 
     Attributes:
-        since: It wants nothing below this revision; what it needs next may be above it.
-        place: Where `Watches` keeps it now; ``None`` when it is over.
+        since: A lower bound on the next revision to deliver.
+        place: The watch's current location within `Watches`; ``None`` once cancelled.
     """
 
     __slots__ = ("end", "key", "name", "options", "place", "receiver", "since")
@@ -37,27 +37,24 @@ class Watch:
 
     @property
     def next(self) -> int:
-        """The revision that it needs next; for watches that go on together, `Interests` has it once."""
+        """The next revision to deliver to this watch.  Grouped watches share it through `Interests`."""
         place = self.place
         return max(self.since, place.next) if type(place) is Group else self.since
 
     @property
     def synced(self) -> bool:
-        """Whether it gets changes as soon as they are committed."""
+        """Whether the watch has caught up and receives changes as they are committed."""
         place = self.place
         return type(place) is Group and place.home.synced and not place.held
 
 
 class Group:
     """
-    Watches with the same range and the same options, which therefore get the same events.
+    Watches with the same range and options, which therefore receive the same events.
 
     Attributes:
-        key: The range's first key.
-        end: Its end.
-        options: Their options.
-        home: The `Interests` that it belongs to.
-        held: If not zero, the revision that its watches need next, whatever others of its home need.
+        home: The `Interests` that contains the group.
+        held: If nonzero, the group's next revision, overriding that of ``home``.
         receivers: The watches, by receiver.
     """
 
@@ -73,28 +70,28 @@ class Group:
 
     @property
     def next(self) -> int:
-        """The revision that its watches need next, but for those that want nothing before a later one."""
+        """The next revision to deliver to the group.  Individual watches may start later."""
         return self.held or self.home.next
 
     def meets(self, first: bytes, last: bytes) -> bool:
-        """Whether a key from ``first`` to ``last`` may be in the range."""
+        """Return whether the watched range overlaps [``first``, ``last``]."""
         if self.end is None:
             return first <= self.key <= last
         return self.key <= last and (not self.end or first < self.end)
 
     def event(self, change: Change, record_before: RecordBefore) -> bytes:
-        """The event of a change, with this group's options."""
+        """Encode a change as an event, using this group's options."""
         return change.event_with_previous(record_before) if self.options.previous else change.event()
 
     def batch(self, revision: int, changes: Iterable[Change], record_before: RecordBefore) -> Batch:
-        """The events of changes, with this group's options."""
+        """Encode changes as a batch of events, using this group's options."""
         if self.options.previous:
             return Batch(revision, [change.event_with_previous(record_before) for change in changes])
         return Batch(revision, [change.event() for change in changes])
 
 
 class _Table:
-    """The groups of some options: those of single keys, and those of ranges."""
+    """Watch groups with the same options, indexed by single key or by range."""
 
     __slots__ = ("keys", "ranges")
 
@@ -120,17 +117,13 @@ class _Table:
 
 class Interests:
     """
-    Watches that go on through the revisions together, by range and options.
-
-    Args:
-        next: As the attribute.
-        synced: As the attribute.
+    A set of watches that advance through revisions together, grouped by range and options.
 
     Attributes:
-        next: The revision that they need next, but for those that want nothing before a later one.
-        synced: Whether they get changes as soon as they are committed.
-        count: How many there are.
-        fresh: The groups added since this was set to a list; ``None`` while they need not be noted.
+        next: The next revision to deliver.  Individual watches may start later.
+        synced: Whether the watches receive changes as they are committed.
+        count: The number of watches.
+        fresh: If not ``None``, a list that collects newly added groups.
     """
 
     def __init__(self, next: int, synced: bool = False) -> None:
@@ -141,7 +134,7 @@ class Interests:
         self._tables: dict[Options, _Table] = {}
 
     def add(self, watch: Watch) -> None:
-        """Add a watch, and make this its place."""
+        """Add a watch to the group for its range and options."""
         options = watch.options
         table = self._tables.get(options)
         group = None if table is None else table.get(watch.key, watch.end)
@@ -153,7 +146,7 @@ class Interests:
         self.count += 1
 
     def _enter(self, group: Group) -> None:
-        """Add a group whose range and options no group here has."""
+        """Index a group, which must not duplicate an existing range and options."""
         table = self._tables.get(group.options)
         if table is None:
             table = self._tables[group.options] = _Table()
@@ -162,7 +155,7 @@ class Interests:
             self.fresh.append(group)
 
     def remove(self, watch: Watch) -> None:
-        """Take out a watch that is here."""
+        """Remove a watch from this set, preserving its next revision."""
         group = watch.place
         assert type(group) is Group and group.home is self, "the watch is not here"
         watch.since = watch.next
@@ -182,7 +175,7 @@ class Interests:
             del self._tables[group.options]
 
     def bring(self, group: Group) -> None:
-        """Move a group here from its home; its watches need nothing that is below `next`."""
+        """Move a group into this set.  Its watches must not need a revision below `next`."""
         home, next = group.home, group.next
         count = sum(map(len, group.receivers.values()))
         home._leave(group)
@@ -205,7 +198,7 @@ class Interests:
         group.receivers = {}
 
     def groups(self) -> Iterator[Group]:
-        """All groups."""
+        """Yield every watch group."""
         for table in self._tables.values():
             yield from table.keys.values()
             yield from table.ranges
@@ -216,7 +209,7 @@ class Interests:
                 yield from watches
 
     def concerned(self, changes: Iterable[Change]) -> dict[Group, list[Change]]:
-        """The groups that want some of ``changes``, each with those that it wants."""
+        """Map each group that matches any of ``changes`` to its matching changes."""
         found: dict[Group, list[Change]] = {}
         for options, table in self._tables.items():
             for change in changes:
@@ -231,7 +224,7 @@ class Interests:
         return found
 
     def touched(self, puts: list[bytes], deletes: list[bytes]) -> Iterator[Group]:
-        """The groups that want changes of some of these keys, which are in order; some may come twice."""
+        """Yield the groups that match any of the sorted put or deleted keys, possibly with duplicates."""
         for options, table in self._tables.items():
             for keys in (puts if options.puts else (), deletes if options.deletes else ()):
                 if keys:

@@ -1,8 +1,7 @@
 """
-Ranges of keys, found by a key that is in them.
+An interval tree for finding the ranges that contain a key.
 
-An AVL tree of the ranges by their starts.  Each node also has the farthest end below it, so that a search
-skips branches that end before the key.
+It is an AVL tree ordered by range start.  Each node stores its subtree's maximum end, to prune searches.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from typing import Generic, TypeVar
 T = TypeVar("T")
 
 Range = tuple[bytes, bytes]
-"""The first key, and the first key beyond; the latter empty where there is no end."""
+"""A half-open key range; an empty end is unbounded."""
 
 
 class _Node(Generic[T]):
@@ -27,7 +26,7 @@ class _Node(Generic[T]):
         self.right: _Node[T] | None = None
         self.height = 1
         self.farthest = range[1]
-        """The farthest end in this branch; empty where one has no end."""
+        """The maximum range end in this subtree; empty if any range is unbounded."""
 
 
 class IntervalTree(Generic[T]):
@@ -43,31 +42,31 @@ class IntervalTree(Generic[T]):
         return _all(self._root)
 
     def get(self, range: Range) -> T | None:
-        """The value of a range, or ``None``."""
+        """Return the value for exactly this range, or ``None``."""
         node = self._root
         while node is not None and node.range != range:
             node = node.left if range < node.range else node.right
         return None if node is None else node.value
 
     def add(self, range: Range, value: T) -> None:
-        """Add a range that is not there yet."""
+        """Insert a range, which must not be present."""
         self._root = _added(self._root, _Node(range, value))
 
     def remove(self, range: Range) -> None:
-        """Take out a range that is there."""
+        """Remove a range, which must be present."""
         self._root = _removed(self._root, range)
 
     def holding(self, key: bytes) -> Iterator[T]:
-        """The values of the ranges that ``key`` is in, by their starts."""
+        """Yield the values of the ranges that contain ``key``, ordered by range start."""
         return _holding(self._root, key)
 
     def holding_any(self, keys: Sequence[bytes]) -> Iterator[T]:
-        """The values of the ranges that some of ``keys``, which are in order, are in; each once."""
+        """Yield the value of each range that contains any of the sorted ``keys``, once."""
         return _holding_any(self._root, keys, 0, len(keys))
 
 
 def _holding(node: _Node[T] | None, key: bytes) -> Iterator[T]:
-    # Going right in a loop: only a branch to the left takes a call of its own.
+    # Recurse into left subtrees only, and loop over right ones.
     while node is not None and (not node.farthest or key < node.farthest):
         if node.left is not None:
             yield from _holding(node.left, key)
@@ -80,7 +79,7 @@ def _holding(node: _Node[T] | None, key: bytes) -> Iterator[T]:
 
 
 def _holding_any(node: _Node[T] | None, keys: Sequence[bytes], low: int, high: int) -> Iterator[T]:
-    # Only the keys from low to high can be in this branch: without any, none of it is looked at.
+    # Only keys[low:high] can match this subtree; prune it if there are none.
     while node is not None:
         if node.farthest:
             high = bisect_left(keys, node.farthest, low, high)
@@ -151,7 +150,7 @@ def _update(node: _Node[T]) -> int:
 
 
 def _balanced(node: _Node[T]) -> _Node[T]:
-    """The branch, turned until its sides differ by at most one in height, as they did before one change."""
+    """Restore a subtree's AVL balance after one insertion or removal, and return its new root."""
     lean = _update(node)
     if lean > 1:
         assert node.left is not None

@@ -1,8 +1,8 @@
 """
-Finds the watches that a revision of very many changes concerns.
+Finds the watches affected by a revision with very many changes.
 
-Such a revision is made in many slices.  The keys of each slice are looked up at once, while nothing else can
-be committed, so that nothing has to wait for this when the revision is complete.
+Such a revision is applied in slices.  Each slice is matched immediately, while no other write can commit, so
+that publishing the revision does not stall the reactor.
 """
 
 from __future__ import annotations
@@ -14,19 +14,19 @@ from twistedetcd.mvcc.interest import Group, Interests
 from twistedetcd.mvcc.store import Changes
 
 NEVER: Final = 1 << 63
-"""Above all revisions."""
+"""A sentinel greater than any revision."""
 
 
 class Large:
     """
-    The large revisions that are being made or wait to be published, and the groups that they concern.
+    Tracks unpublished large revisions and the watch groups that they affect.
 
-    Of their keys only the lowest and the highest are kept.  A group added between two parts counts as
-    concerned if it may want a key between these; it then reads the history for its events, if there are any.
+    Only the lowest and highest changed keys are kept.  A group added between slices is treated as affected if
+    its range overlaps them, and reads any events from history.
 
     Attributes:
-        first: The first such revision; `NEVER` without one.
-        last: The last such revision.
+        first: The first large revision, or `NEVER`.
+        last: The last large revision.
     """
 
     def __init__(self) -> None:
@@ -36,7 +36,7 @@ class Large:
         self._concerned: dict[Group, None] = {}
 
     def look(self, interests: Interests, changes: Changes) -> None:
-        """Note the groups of ``interests`` that want some changes of a revision that is being made."""
+        """Record the watch groups that match one slice of a large revision."""
         self.last = changes[0][0]
         if self.first == NEVER:
             self.first = self.last
@@ -48,7 +48,7 @@ class Large:
         self._concerned.update(dict.fromkeys(interests.touched(puts, deletes)))
 
     def take_concerned(self, fresh: list[Group]) -> Iterator[Group]:
-        """Return, once, the groups concerned: those noted, and those of ``fresh``, which were added since."""
+        """Yield and clear the affected groups, including overlapping ones among the newly added ``fresh``."""
         concerned, self._concerned = self._concerned, {}
         yield from concerned
         for group in fresh:

@@ -1,12 +1,12 @@
 """
-An overlay of the writes that the engine does not have yet over those that it has.
+A write buffer that overlays uncommitted writes on the backend.
 
-One *open* batch takes the writes; at most one *sealed* batch is on its way into the engine.  A read looks
-into the open batch, the sealed one, then the engine's view; a deleted key is ``None`` in a batch.  The server
-decides when to seal and commit.  Records read from the engine are cached.
+Writes go to the *open* batch, while at most one *sealed* batch is being committed; the server decides when.
+Reads check the open batch, the sealed batch, then the backend, whose records are cached.  In a batch,
+``None`` marks a deleted key.
 
-A transaction of a million changes is one batch, but no step of its life may take long: its records lie in
-parts, of which only the newest one still changes.
+A batch's records are split into parts, of which only the newest is mutable, so that even a transaction of a
+million changes never blocks the reactor for long.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from twistedetcd.util.work import SLICE_BYTES
 OPERATIONS_MAX = 100_000
 BYTES_MAX = 64 * 1024 * 1024
 REMOVALS_MAX = 10_000  # far below OPERATIONS_MAX, so that a compaction does not get proposals refused
-PART_RECORDS_MAX = 40_000  # to let a dictionary grow beyond, or to copy or free it, takes milliseconds
-CACHE_BYTES_MAX = 32 * 1024 * 1024  # records read from the engine lately; when it is full it starts anew
-READ_BYTES_MAX = 4 * SLICE_BYTES  # what records that are read at once may have
+PART_RECORDS_MAX = 40_000  # resizing, copying or freeing a larger dictionary takes milliseconds
+CACHE_BYTES_MAX = 32 * 1024 * 1024  # the record cache is cleared when it exceeds this
+READ_BYTES_MAX = 4 * SLICE_BYTES  # maximum size of the records read in one call
 
 Values = dict[bytes, bytes | None]
 
@@ -33,13 +33,13 @@ Values = dict[bytes, bytes | None]
 @implementer(IOverlay)
 class Pending:
     """
-    The overlay over one backend.  Everything but `IBackend.write` happens on the reactor thread.
+    The write buffer of one backend.  Everything except `IBackend.write` runs on the reactor thread.
 
     Attributes:
-        operations: Writes in the open batch.
-        bytes: Their keys and values, in bytes.
-        whole: Whether the open batch may be sealed: not while it holds a part of a write transaction.
-        record_bytes_max: No record is larger; told by the one that reads them at the start.
+        operations: The number of writes in the open batch.
+        bytes: The size of the open batch's keys and values.
+        whole: Whether the open batch may be sealed; false during a write transaction.
+        record_bytes_max: An upper bound on record size, initialized when the store is restored.
     """
 
     def __init__(self, backend: IBackend) -> None:
@@ -47,30 +47,30 @@ class Pending:
         self._view: IReadTransaction = backend.read()
         self._open: dict[bytes, Values] = {}
         self._sealed: Batch | None = None
-        # Most writes are records, so these are kept apart.  A record is written once, above all others, and
-        # may be removed once.
+        # Most writes are records, so they are buffered separately.  Each is written once, in ascending key
+        # order, and deleted at most once.
         self._records: Values = {}
         self._parts: list[Values] = []
-        """The other records of the open and the sealed batch, oldest first; these parts do not change."""
-        self._sealed_parts = 0  # how many of them are the sealed batch's
+        """Immutable chunks of earlier records from the sealed and open batches, oldest first."""
+        self._sealed_parts = 0  # the number of parts in the sealed batch
         self._removed: Values = {}
         self._sealed_removed: Values = {}
-        self._cache: dict[bytes, bytes] = {}  # a record never changes, so only its removal ends its stay
+        self._cache: dict[bytes, bytes] = {}  # records are immutable, so only deletion invalidates one
         self._cache_bytes = 0
         self.record_bytes_max = 0
         self.operations = 0
         self.bytes = 0
-        self._sealed_bytes = 0  # of all batches that were sealed
+        self._sealed_bytes = 0  # total size of all batches sealed so far
         self.whole = True
 
     @property
     def written_bytes(self) -> int:
-        """Keys and values that were written since the start, in bytes."""
+        """The total size of the keys and values written since startup."""
         return self._sealed_bytes + self.bytes
 
     @property
     def full(self) -> bool:
-        """Whether proposals must be refused until a batch went into the engine."""
+        """Whether the buffer is full, so that proposals must be rejected until a batch is committed."""
         return self.operations >= OPERATIONS_MAX or self.bytes >= BYTES_MAX
 
     @property
@@ -81,7 +81,7 @@ class Pending:
     # Writing.
 
     def put_record(self, record_key: bytes, record: bytes) -> None:
-        """`put` in the bucket of records, above all that are there."""
+        """Append a record to the ``key`` bucket.  Its key must exceed all existing record keys."""
         self._records[record_key] = record
         self.operations += 1
         size = len(record)
@@ -93,7 +93,7 @@ class Pending:
             self._records = {}
 
     def remove_record(self, record_key: bytes) -> None:
-        """`delete` in the bucket of records."""
+        """Delete a record from the ``key`` bucket."""
         self._removed[record_key] = None
         self.operations += 1
         self.bytes += len(record_key)
@@ -101,11 +101,11 @@ class Pending:
             self._cache_bytes -= len(self._cache.pop(record_key))
 
     def put(self, bucket: bytes, key: bytes, value: bytes) -> None:
-        """Write, or overwrite, one key of another bucket than that of records."""
+        """Set a value in any bucket except the ``key`` bucket."""
         self._note(bucket, key, value)
 
     def delete(self, bucket: bytes, key: bytes) -> None:
-        """Delete one key of another bucket than that of records; no matter whether it is there."""
+        """Delete a value, if present, from any bucket except the ``key`` bucket."""
         self._note(bucket, key, None)
 
     def _note(self, bucket: bytes, key: bytes, value: bytes | None) -> None:
@@ -117,12 +117,7 @@ class Pending:
     # Reading.
 
     def record(self, record_key: bytes) -> bytes:
-        """
-        A record that the index says is there.
-
-        Raises:
-            BackendError: The engine does not have it: index and engine differ, and the member must stop.
-        """
+        """Return an indexed record; raise `BackendError`, which is fatal, if the backend lacks it."""
         record = self._records.get(record_key) or self._cache.get(record_key)
         if record is None:
             for part in self._parts:
@@ -136,7 +131,7 @@ class Pending:
         return record
 
     def records(self, record_keys: list[bytes]) -> list[bytes]:
-        """Many records at once, in the order asked for; raises as `record` does."""
+        """Return indexed records in the given order; raise `BackendError` if one is missing."""
         found: list[bytes | None] = list(map(self._cache.get, record_keys))
         if None not in found:
             return found  # type: ignore[return-value]
@@ -151,8 +146,8 @@ class Pending:
         return [record or self.record(key) for key, record in zip(record_keys, found, strict=True)]
 
     def in_pieces(self, record_keys: list[bytes]) -> Iterator[list[bytes]]:
-        """As `records`, in as many pieces as there are slices of work in it; at least one."""
-        # Most stores have no large records: then all are read in one go, whose sizes nobody has to look at.
+        """Yield the requested records in one or more chunks, each about one slice of work."""
+        # Most stores have only small records, which can be read at once without summing their sizes.
         at_once = max(1, READ_BYTES_MAX // max(1, self.record_bytes_max))
         if len(record_keys) <= at_once:
             yield self.records(record_keys)
@@ -177,7 +172,7 @@ class Pending:
         self._cache[record_key] = record
 
     def get(self, bucket: bytes, key: bytes) -> bytes | None:
-        """The value of a key, or ``None``."""
+        """Return a key's value, including pending writes, or ``None``."""
         for values in reversed(self._layers(bucket)):
             if key in values:
                 return values[key]
@@ -188,11 +183,11 @@ class Pending:
         return self._view.get(bucket, key)
 
     def range(self, bucket: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs in [``start``, ``end``) in key order; must be used up before the next write."""
+        """Iterate over the pairs in [``start``, ``end``) in key order.  Finish before the next write."""
         return _merged(self._view, self._layers(bucket), bucket, start, end)
 
     def _layers(self, bucket: bytes) -> list[Mapping[bytes, bytes | None]]:
-        """The layers over the engine's view; the last one that has a key decides."""
+        """Return a bucket's layers of pending writes; later layers take precedence."""
         if bucket == KEY:
             return [*self._parts, self._records, self._sealed_removed, self._removed]
         return [batch[bucket] for batch in (self._sealed, self._open) if batch and bucket in batch]
@@ -201,18 +196,9 @@ class Pending:
         self, start: bytes, end: bytes, limit: int, bytes_max: int
     ) -> tuple[list[tuple[bytes, bytes]], bool]:
         """
-        Record keys from ``start`` on and below ``end``, ascending, with their records.
+        Return the sorted (record key, record) pairs in [``start``, ``end``), and whether they are complete.
 
-        The cost depends little on how many other records there are.
-
-        Args:
-            start: The first record key.
-            end: The first one that is not wanted.
-            limit: The most records.
-            bytes_max: No record is added once those returned have this many bytes.
-
-        Returns:
-            The records, and whether these are all.
+        Reading stops at ``limit`` records or ``bytes_max`` bytes.  The cost barely depends on the store size.
         """
         found: list[tuple[bytes, bytes]] = []
         size = 0
@@ -225,17 +211,17 @@ class Pending:
         return found, True
 
     def pin(self) -> PinnedRecords:
-        """Return the records as they are now, whatever is written later.  The caller closes them."""
+        """Return a point-in-time view of the records, which the caller must close."""
         parts = (*self._parts, self._records.copy())
         return PinnedRecords(self._backend.read(), parts, (self._sealed_removed, self._removed.copy()))
 
-    # Handing over to the engine.
+    # Committing to the backend.
 
     def seal(self) -> Batch | None:
         """
-        Close the open batch and hand it out to be written; ``None`` when it is empty.
+        Seal and return the open batch, or return ``None`` if it is empty.
 
-        The caller writes it with `IBackend.write` and then calls `committed`; nothing is sealed meanwhile.
+        The caller must pass it to `IBackend.write` and call `committed` before sealing again.
         """
         assert self._sealed is None, "a batch is on its way already"
         assert self.whole, "half a transaction must not be committed"
@@ -255,12 +241,7 @@ class Pending:
         return self._sealed
 
     def committed(self) -> list[Values]:
-        """
-        Drop the sealed batch, which the engine has now.
-
-        Returns:
-            The parts of its records, which are not used here any more.
-        """
+        """Drop the sealed batch after the backend has committed it; return its now unused record parts."""
         self._view.renew()
         parts = self._parts[: self._sealed_parts]
         del self._parts[: self._sealed_parts]
@@ -268,34 +249,34 @@ class Pending:
         return parts
 
     def renew(self) -> None:
-        """Look at the engine anew, which another one with the same content has replaced."""
+        """Renew the read transaction after the backend was swapped for an identical copy."""
         self._view.renew()
 
     def become(self, other: Pending) -> None:
         """
-        Take over the state of ``other``, which is not used any more, after the engine's content was replaced.
+        Adopt the state of ``other`` after a snapshot installation, discarding the open batch.
 
-        No batch may be on its way into the engine; the open one is dropped.
+        No commit may be in flight, and ``other`` must not be used again.
         """
         assert self._sealed is None, "a batch is on its way"
         self._view.close()
         self.__dict__.update(other.__dict__)
 
     def close(self) -> None:
-        """Let go of the engine's view."""
+        """Close the backend read transaction."""
         self._view.close()
 
     def size_bytes(self) -> int:
-        """The engine's size on the disk; moves when batches are committed."""
+        """Return the backend's size on disk, which excludes pending writes."""
         return self._backend.size_bytes()
 
     def size_in_use_bytes(self) -> int:
-        """The engine's size without free pages."""
+        """Return the backend's size without free pages."""
         return self._backend.size_in_use_bytes()
 
 
 class Records(Mapping[bytes, bytes | None]):
-    """The bucket of records in a batch: parts whose keys are all different, and what is removed."""
+    """A batch's ``key`` bucket: one mapping over disjoint chunks of records and the deletions."""
 
     def __init__(self, parts: Sequence[Values], removed: Values) -> None:
         self._parts, self._removed = parts, removed
@@ -317,7 +298,7 @@ class Records(Mapping[bytes, bytes | None]):
 
 
 class _Items(ItemsView[bytes, bytes | None]):
-    """Pairs without looking each key up again."""
+    """An items view of `Records` that avoids a lookup per key."""
 
     _mapping: Records
 
@@ -338,11 +319,11 @@ class PinnedRecords:
         self._view, self._parts, self._removed = view, parts, removed
 
     def range(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs in [``start``, ``end``) in key order."""
+        """Iterate over the pairs in [``start``, ``end``) in key order."""
         return _in_order(self._view, self._parts, self._removed, start, end)
 
     def close(self) -> None:
-        """Let go of the engine's pages."""
+        """Close the backend read transaction."""
         self._view.close()
 
 
@@ -350,9 +331,9 @@ def _in_order(
     view: IReadTransaction, parts: Sequence[Values], removed: Sequence[Values], start: bytes, end: bytes
 ) -> Iterator[tuple[bytes, bytes]]:
     """
-    Records in [``start``, ``end``): each part's are above those of the parts before it.
+    Yield the records in [``start``, ``end``) from the view, then from ``parts``, which are in key order.
 
-    A new view may have the sealed parts already, so it is asked only for what is below them.
+    A new view may already contain the sealed parts, so it is read only up to their first key.
     """
     parts = [part for part in parts if part]
     removed = [layer for layer in removed if layer]
@@ -374,7 +355,7 @@ def _merged(
     start: bytes,
     end: bytes | None,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """The view with the layers on top; the last one wins, ``None`` hides."""
+    """Merge pending layers into a range of the view.  Later layers win, and ``None`` hides a key."""
     overlay: Values = {}
     for layer in layers:
         overlay.update(layer)
@@ -389,7 +370,7 @@ def _merged(
                 yield over[position], written
             position += 1
         if position < len(over) and over[position] == key:
-            continue  # its turn comes above, or in the loop below
+            continue  # The overlay's value is yielded later.
         yield key, value
     for name in over[position:]:
         if (written := overlay[name]) is not None:

@@ -1,8 +1,8 @@
 """
-Revisions and the records they name.
+The encoding of revisions and records in the backend.
 
-A revision as the backend's key: main, ``_``, sub, all big-endian, and ``t`` behind it for a tombstone.  A
-record is an encoded ``mvccpb.KeyValue``; a tombstone's has the key only.
+A *record key* is the main revision, ``_`` and the sub revision, big-endian, followed by ``t`` for a
+tombstone.  A *record* is an encoded ``mvccpb.KeyValue``; a tombstone contains only the key.
 """
 
 from __future__ import annotations
@@ -15,31 +15,23 @@ from twistedetcd.util.varint import varint
 
 _PACKED = Struct(">QBQ")
 UNDERSCORE = 0x5F
-"""What is between main and sub."""
+"""The separator between the main and sub revisions in a record key."""
 AFTER_KEY = re.compile(
     rb"\x10([\x80-\xff]*[\0-\x7f])\x18[\x80-\xff]*[\0-\x7f]\x20([\0-\x7f])(?:\*([\x80-\xff]*[\0-\x7f]))?"
 )
-"""
-What follows the key in most records: the create revision, the mod revision, a version below 128, and the
-length of the value if there is one.
-"""
+"""Matches a typical record after its key: create and mod revisions, a version below 128, any value length."""
 
 RECORD_KEY_BYTES = 17
 TOMBSTONE = b"t"
 
 
 def record_key(main: int, sub: int) -> bytes:
-    """The key of a record that is not a tombstone; byte order is revision order."""
+    """Encode a revision as a record key without a tombstone mark.  Such keys sort in revision order."""
     return _PACKED.pack(main, UNDERSCORE, sub)
 
 
 def parse(key: bytes) -> tuple[int, int, bool]:
-    """
-    Main and sub revision of a record's key, and whether the record is a tombstone.
-
-    Raises:
-        ValueError: The key is no revision; the store is damaged.
-    """
+    """Decode a record key as (main, sub, is tombstone); raise `ValueError` if it is malformed."""
     tombstone = key[RECORD_KEY_BYTES:] == TOMBSTONE
     if len(key) != RECORD_KEY_BYTES + tombstone:
         raise ValueError(f"record key {key!r} is not a revision")
@@ -50,16 +42,12 @@ def parse(key: bytes) -> tuple[int, int, bool]:
 
 
 def main_of(key: bytes) -> int:
-    """The main revision of a record's key."""
+    """Return the main revision of a record key."""
     return int.from_bytes(key[:8], "big")
 
 
 def record(key: bytes, created: bytes, modified: bytes, version: int, value: bytes, lease: int) -> bytes:
-    """
-    A put's record; the revisions come encoded, since many records share them.
-
-    By hand, and byte-equal to what protobuf writes: every put passes here.
-    """
+    """Encode a put's record exactly as protobuf would, but faster.  The revisions are given as varints."""
     length = len(key)
     start = b"\n%b%b\x10%b\x18%b\x20%b" % (
         _LENGTHS[length] if length < 1024 else varint(length),
@@ -75,18 +63,13 @@ def record(key: bytes, created: bytes, modified: bytes, version: int, value: byt
 
 
 def is_new(record: bytes, key: bytes, main: int) -> bool:
-    """Whether a key was created by the put that made this record, at a main revision."""
+    """Return whether a record's create revision is ``main``."""
     return record.startswith(b"\x10%b\x18" % varint(main), 1 + len(varint(len(key))) + len(key))
 
 
 def key_of(record: bytes) -> bytes:
-    """
-    The key of a record.
-
-    Raises:
-        google.protobuf.message.DecodeError: It is none; the store is damaged.
-    """
-    if record[:1] == b"\n" and record[1] < 0x80:  # short, and in front, as it is where we wrote it
+    """Return the user key in a record.  A corrupt record may raise protobuf's ``DecodeError``."""
+    if record[:1] == b"\n" and record[1] < 0x80:  # fast path: a short key in the first field
         return record[2 : 2 + record[1]]
     key: bytes = KeyValue.FromString(record).key
     return key

@@ -1,4 +1,4 @@
-"""Reads ranges of any size, a slice at a time, as they were at one revision."""
+"""Reads a key range of any size at one revision, in bounded slices of work."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from twistedetcd.mvcc.pending import Pending
 from twistedetcd.util.work import SLICE_KEYS
 
 BY_CREATION_MAX = 10 * SLICE_KEYS
-"""The most keys among which the first or the last one is found without a pause: a millisecond or two."""
+"""The largest range searched by create revision without yielding; the search takes 1-2 ms."""
 
 Part = tuple[list[bytes], int, int]
 """
-Records in key order; how many keys they stand for, which are more than there are records above a limit; and
-what it has cost, in keys: more again where some did not exist at the revision, or where records are large.
+One slice of a scan: its records in key order, its key count (including keys beyond the limit), and its cost
+in keys (which also reflects keys absent at the revision and large records).
 """
 
 
@@ -28,25 +28,17 @@ def scan(
     is_present: Callable[[], bool],
 ) -> Iterator[Part]:
     """
-    Read the keys in [``key``, ``end``) at a revision; ``end`` empty: all from ``key`` on.
+    Yield the records in [``key``, ``end``) at revision ``main``.  An empty ``end`` is unbounded.
 
-    Between two slices the store may change, but no record that was there at the revision may go.
-
-    Args:
-        index: Finds the record of each key.
-        pending: Has the records.
-        key: The first key.
-        end: The first key that is not in the range.
-        limit: The most records; ``None`` for all.  All keys are counted.
-        main: The revision.
-        is_present: Called before each slice: whether the index's current state is still that of ``main``.
-            Reading the present costs much less than looking up each key in the past.
+    At most ``limit`` records are returned, but all keys are counted.  The store may change between slices,
+    provided that ``main`` is not compacted.  Before each slice, ``is_present`` reports whether the index is
+    still at ``main``, which allows a much cheaper read.
     """
     left = limit
     while True:
         if is_present():
             if left == 0:
-                yield [], index.count(key, end), 1  # which costs next to nothing
+                yield [], index.count(key, end), 1  # counting is nearly free
                 return
             wanted = SLICE_KEYS if left is None else min(left, SLICE_KEYS)
             record_keys = index.range(key, end, wanted + 1)
@@ -79,14 +71,14 @@ def scan(
             found, looked_at = 0, SLICE_KEYS  # large records: each piece costs as much as a slice
         if following is None:
             return
-        # No iteration over a tree survives a change to it: go on with the next key, or behind it if it goes.
+        # Modifying a tree invalidates its iterators, so resume by key.
         key = following
 
 
 def by_creation(
     index: Index, pending: Pending, key: bytes, end: bytes, last: bool, created_max: int
 ) -> tuple[bytes | None, int, int] | None:
-    """As `ITransaction.by_creation`, at the index's current state."""
+    """Find the first or last created key in a range of the current index; see `ITransaction.by_creation`."""
     keys = index.count(key, end)
     if keys > BY_CREATION_MAX:
         return None

@@ -1,6 +1,4 @@
-"""
-The multi-version store: the current revision, reads at any revision not compacted, one writer at a time.
-"""
+"""The MVCC store, which serves reads at any uncompacted revision and one write transaction at a time."""
 
 from __future__ import annotations
 
@@ -26,31 +24,26 @@ _RESTORE_SLICE = 10_000  # records read in one slice (upstream's default)
 
 Changes = list[tuple[int, bytes, bytes | None]]
 """
-Main revision, key, and what was put as a record, ``None`` for a delete; in the order they were made.
+An ordered list of changes as (main revision, key, record); the record is ``None`` for a delete.
 
-A revision of very many changes stands there with an empty key instead: they are read in the history, and
-`Store.show` was called with them, a part at a time, while they were made.
+A very large revision appears as one item with an empty key.  Its changes were passed to `Store.show` in
+slices, and watches read them from history.
 """
 
 
 @implementer(IKV, IStoreObservatory)
 class Store:
     """
-    Keys over time, on top of `Pending`.
+    A multi-version key-value store on top of a `Pending` write buffer.
 
-    A new store is empty at revision 1.  Run `restore` to the end before anything else when the backend may
-    have content.
-
-    Args:
-        pending: The overlay it reads and writes through.
-        compaction_batch: Revisions removed in one slice of a compaction.
+    A new store is empty at revision 1.  If the backend may contain data, run `restore` to completion first.
 
     Attributes:
-        ranges: How many ranges were read since the start.
-        puts: How many keys were put.
-        deletes: How many were deleted.
-        transactions: How many transactions made several changes.
-        compacted: How many records compactions removed.
+        ranges: The number of range reads since startup.
+        puts: The number of keys put.
+        deletes: The number of keys deleted.
+        transactions: The number of transactions with several changes.
+        compacted: The number of records deleted by compaction.
     """
 
     def __init__(self, pending: Pending, compaction_batch: int = COMPACTION_BATCH) -> None:
@@ -64,22 +57,14 @@ class Store:
         self.compact_revision = -1
         self.ranges = self.puts = self.deletes = self.transactions = self.compacted = 0
         self.changes: Changes | None = None
-        """The changes committed since `Watches` took them last; ``None`` while nothing is watched."""
+        """Committed changes that `Watches` has not yet collected; ``None`` while there are no watches."""
         self.show: Callable[[Changes], None] = _ignore
-        """Called with each part of a very large revision while that is made; it may only look at the part."""
+        """Called with each slice of a very large revision as it is applied; must not keep or modify it."""
 
-    # Start.
+    # Startup.
 
     def restore(self) -> Work[dict[bytes, int]]:
-        """
-        Build the index from the backend's records.
-
-        Returns:
-            The lease of each key that has one.
-
-        Raises:
-            BackendError: A record does not read back; the backend is damaged.
-        """
+        """Rebuild the index and return each leased key's lease ID; raise `BackendError` on corruption."""
         marks = [self._pending.get(META, name) for name in (FINISHED_COMPACT, SCHEDULED_COMPACT)]
         last = 1
         lease_of: dict[bytes, int] = {}
@@ -88,16 +73,16 @@ class Store:
             last = reached
             yield
         self._pending.record_bytes_max = self._index.restored_bytes_max
-        # A crash may come after a trailing tombstone was removed: the revision must not go back.
+        # Compaction may have deleted the newest record, a tombstone; the revision must not decrease.
         self.compact_revision = max(revisions.main_of(mark) if mark else -1 for mark in marks)
         self.revision = max(last, self.compact_revision)
         return lease_of
 
     def become(self, other: Store) -> None:
         """
-        Take over the content of ``other``, which is not used any more; `Pending.become` comes first.
+        Adopt the content of ``other``, which must not be used again.  Call `Pending.become` first.
 
-        No view of this store may be open, and no compaction or hash at work.
+        No transaction, compaction or hash may be in progress.
         """
         assert not self._reading and not self._writing, "somebody is in the middle of this store"
         self._index = other._index
@@ -105,7 +90,7 @@ class Store:
 
     @property
     def unfinished_compaction(self) -> int | None:
-        """The revision of a compaction that was accepted but had not finished, if there is one."""
+        """The revision of a scheduled but unfinished compaction, or ``None``."""
         scheduled = self._pending.get(META, SCHEDULED_COMPACT)
         if scheduled is None or scheduled == self._pending.get(META, FINISHED_COMPACT):
             return None
@@ -124,7 +109,7 @@ class Store:
         return self.range_now(key, end, limit)
 
     def range_now(self, key: bytes, end: bytes | None, limit: int) -> tuple[list[bytes], int]:
-        """As `range`, at the index's current state."""
+        """Return a range's records and key count, including the changes of an open write transaction."""
         if end is None:
             record_key = self._index.get(key)
             return ([], 0) if record_key is None else ([self._pending.record(record_key)], 1)
@@ -135,7 +120,7 @@ class Store:
     def range_before(
         self, key: bytes, end: bytes | None, revision: int, limit: int
     ) -> tuple[list[bytes], int]:
-        """As `range`, at a readable revision whose successors may be in the index already."""
+        """Return a range's records and key count at a past revision that the caller has validated."""
         if end is None:
             record_key = self._index.get_at(key, revision)
             return ([], 0) if record_key is None else ([self._pending.record(record_key)], 1)
@@ -170,29 +155,23 @@ class Store:
 
     @property
     def reading(self) -> int:
-        """How many views and hashes are open."""
+        """The number of read transactions and hashes in progress."""
         return len(self._reading)
 
     def shows(self, revision: int) -> bool:
-        """Whether the index's current state is that of ``revision``."""
+        """Return whether the index is at ``revision``, with no write transaction open."""
         return revision == self.revision and not self._writing
 
     def began_reading(self, compact_revision: int) -> None:
-        """Make the compactions accepted from now on wait; for `ReadTransaction` only."""
+        """Register a `ReadTransaction`, so that later compactions wait for it."""
         self._reading.append(compact_revision)
 
     def ended_reading(self, compact_revision: int) -> None:
-        """Let these compactions go on."""
+        """Unregister a `ReadTransaction`, unblocking the compactions that wait for it."""
         self._reading.remove(compact_revision)
 
     def check_revision(self, revision: int) -> None:
-        """
-        Refuse a revision that cannot be read.  Zero and below mean the current one.
-
-        Raises:
-            CompactedError: It is below the compact revision.
-            FutureRevisionError: It is above the current one.
-        """
+        """Raise `CompactedError` or `FutureRevisionError` for an unreadable revision; <= 0 means current."""
         if revision > self.revision:
             raise FutureRevisionError
         if 0 < revision < self.compact_revision:
@@ -234,21 +213,14 @@ class Store:
         self, first: bytes, last: int, limit: int, bytes_max: int
     ) -> tuple[list[tuple[bytes, bytes]], bool]:
         """
-        Return records in the order they were made.
+        Return (record key, record) pairs in revision order, and whether the limits left them complete.
 
-        Args:
-            first: The record key to begin with, not below the compact revision.
-            last: The last main revision.
-            limit: The most records.
-            bytes_max: As for `Pending.history`.
-
-        Returns:
-            Record keys and records, ascending, and whether these are all.
+        They run from record key ``first``, which must not be compacted, through main revision ``last``.
         """
         return self._pending.history(first, _record_key(last + 1, 0), limit, bytes_max)
 
     def record_before(self, key: bytes, revision: int) -> bytes | None:
-        """The record a key had before a revision; ``None`` if it had none, or that was compacted."""
+        """Return a key's record before a revision, or ``None`` if it was absent or is compacted."""
         if revision - 1 < self.compact_revision:
             return None
         record_key = self._index.get_at(key, revision - 1)
@@ -266,11 +238,11 @@ class Store:
         return self.resume_compaction(revision)
 
     def resume_compaction(self, revision: int) -> Work[None]:
-        """Remove what a compaction accepted earlier still has to remove."""
+        """Delete the remaining obsolete records of a scheduled compaction, in slices."""
         dropping = self._index.compact(revision, self._compaction_batch)
         while True:
-            # Views and hashes look up in the index what there was at their own compact revision.  One that
-            # began after this compaction was accepted does not see the difference, and is not waited for.
+            # Wait for read transactions and hashes that began before this compaction was scheduled, since
+            # they may need the revisions that it deletes.  Later ones do not.
             while any(began < revision for began in self._reading) or self._pending.has_removal_backlog:
                 yield
             dropped = next(dropping, None)
@@ -286,11 +258,11 @@ class Store:
 
     def hash(self, revision: int) -> Work[KeyValueHash]:
         self.check_revision(revision)
-        # Revision, compact revision and view belong together: take them in this very call.
+        # Capture the revision, compact revision and view together, before any slice runs.
         pinned = self._pending.pin()
         self._reading.append(self.compact_revision)
         hashing = self._hash(revision if revision > 0 else self.revision, self.compact_revision, pinned)
-        # Once begun, it closes the view however it ends, even if no slice is ever asked for.
+        # Enter the generator's try block, so that the view is closed even if the caller never iterates.
         next(hashing)
         return hashing
 

@@ -1,8 +1,4 @@
-"""
-Views of the store that may last: to read one revision, and to write the next.
-
-A write transaction is a main revision, and a sub revision for each change.
-"""
+"""Read and write transactions on the MVCC store, which may span several reactor turns."""
 
 from __future__ import annotations
 
@@ -30,7 +26,7 @@ _record = revisions.record
 
 @implementer(ITransaction)
 class ReadTransaction:
-    """The store as it is when this is made, whatever happens to it until `end`."""
+    """A consistent view of the store at the revision at which it was opened, valid until `end`."""
 
     __slots__ = ("_index", "_pending", "_store", "compact_revision", "revision")
 
@@ -73,12 +69,12 @@ class ReadTransaction:
         return by_creation(self._index, self._pending, key, end, last, created_max)
 
     def _checked(self, revision: int) -> int:
-        """A revision that can be read; raises as `IReadView.range`."""
+        """Resolve a requested revision, raising an error if it is compacted or in the future."""
         if revision > self.revision:
             raise FutureRevisionError
         if revision <= 0:
             return self.revision
-        # Later compactions wait for this transaction, so what could be read at its start still can.
+        # Later compactions wait for this transaction, so only its initial compact revision matters.
         if revision < self.compact_revision:
             raise CompactedError
         return revision
@@ -90,7 +86,7 @@ class ReadTransaction:
 
 @implementer(IWriteView)
 class WriteTransaction:
-    """Changes are in the index and the open batch at once; others read the revision before until `end`."""
+    """Writes one main revision.  Changes are indexed immediately, but hidden from readers until `end`."""
 
     __slots__ = ("_deletes", "_index", "_noted", "_pending", "_store", "begin", "changes")
 
@@ -130,7 +126,7 @@ class WriteTransaction:
         return True
 
     def _show(self) -> None:
-        """Pass the noted changes to `Store.show` and drop them, as there are too many to keep."""
+        """Flush the buffered changes to `Store.show`, to bound the memory of a large transaction."""
         assert self._noted is not None
         self._store.show(self._noted)
         self._noted.clear()
@@ -142,12 +138,12 @@ class WriteTransaction:
 
     @property
     def revision(self) -> int:
-        """The revision that a read through this transaction takes as current."""
+        """The current revision as seen by reads in this transaction."""
         return self.begin + 1 if self.changes else self.begin
 
     @property
     def compact_revision(self) -> int:
-        """As the store's."""
+        """The store's compact revision."""
         return self._store.compact_revision
 
     def range(
@@ -179,7 +175,7 @@ class WriteTransaction:
         return by_creation(self._index, self._pending, key, end, last, created_max)
 
     def _checked(self, revision: int) -> int:
-        """A revision that can be read; the current one includes this transaction's changes."""
+        """Resolve and validate a requested revision; the current one includes this transaction's changes."""
         if revision > self.revision:
             raise FutureRevisionError
         if revision <= 0:
@@ -191,7 +187,7 @@ class WriteTransaction:
     def end(self) -> int:
         revision = self.revision
         if self.changes and self._store.changes is not None:
-            # Nothing was noted if the first watch was added during this transaction.
+            # No changes were buffered if the first watch was added during this transaction.
             noted = self._noted
             if noted is not None and self.changes > SLICE_KEYS:
                 self._show()

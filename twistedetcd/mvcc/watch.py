@@ -1,16 +1,15 @@
 """
-Watches: sends them what is committed, and lets those that lag catch up from the history.
+Delivers committed changes to watches, and replays history for those that lag.
 
-A watch is in one of four places.  *Synced*: it had everything, and gets what a turn committed once the turn's
-entries are applied.  *Future*: it wants nothing before a revision that is yet to come.  *Behind*: it needs
-changes that are history already.  *Slow*: so it does, but its receiver has no room.  Only the revision that a
-watch needs next is kept, so one whose client does not read costs the same however much it misses.
+A watch is in one of four states.  A *synced* watch receives changes in the reactor turn that applies them.  A
+*future* watch starts at a later revision.  A watch that is *behind* must read history.  A *slow* watch is
+behind and its receiver is full.  A lagging watch stores only its next revision, so its memory is constant.
 
-Watches that are behind go through the history in cohorts: a record is read once for all of a cohort, and only
-watches that it concerns cost anything.
+Lagging watches catch up in *cohorts*: each record is read once per cohort, and only matching watches add
+cost.
 
-A revision of very many changes is not sent in the turn that commits it.  The watches that it concerns are
-found while it is made; they fall behind, and no other watch has to wait.
+A very large revision is not delivered in the turn that commits it.  The watches that it matches fall behind
+and read it from history, so other watches are not delayed.
 """
 
 from __future__ import annotations
@@ -33,32 +32,31 @@ from twistedetcd.mvcc.store import Changes, Store
 from twistedetcd.util.trees import OOBTree
 
 SLICE_DELIVERIES: Final = 20_000
-"""Batches delivered in one slice, each counted for every watch: some milliseconds."""
+"""The work budget of one slice (a few milliseconds), in deliveries of one batch to one watch."""
 CALL_DELIVERIES: Final = 20
-"""The time that a call to a receiver takes, in deliveries."""
+"""The cost of calling a receiver, charged against `SLICE_DELIVERIES`."""
 CHANGE_DELIVERIES: Final = 10
-"""The time that it takes to find the watches a change concerns, in deliveries."""
+"""The cost of matching one change to watches, charged against `SLICE_DELIVERIES`."""
 SLICE_BYTES: Final = 4 * 1024 * 1024
 """Bytes of events delivered in one slice."""
 SLICE_GROUPS: Final = 300
-"""Groups of watches that go from one place to another in one slice."""
+"""Maximum watch groups moved between states in one slice."""
 UNPUBLISHED_MAX: Final = 10_000
-"""Revisions that wait to be sent to synced watches; above it, these catch up from the history instead."""
+"""Maximum revisions queued for synced watches; beyond this, they catch up from history instead."""
 UNPUBLISHED_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Bytes of their records, counted since synced watches had everything."""
+"""Maximum record bytes queued for synced watches, counted since the queue was last empty."""
 CHANGE_BYTES: Final = 100
-"""Bytes that a change counts for beside its record."""
+"""The estimated memory overhead of a queued change, excluding its record."""
 READINGS_MAX: Final = 2
 """
-Cohorts that catch up in turns, so that one with many events does not hold up the next.
+The number of cohorts that catch up concurrently, so that a busy one does not block the next.
 
-Each has in memory the events that its watches want of 256 KiB of records, or of one revision that is larger:
-a revision is sent whole.
+Each buffers the events of 256 KiB of records, or of one larger revision, since revisions are never split.
 """
 COHORT_REVISIONS: Final = 100
-"""Watches join the same cohort if the revisions they need next are in the same range of this size."""
+"""Watches share a cohort if their next revisions fall in the same interval of this size."""
 GATHERING_MAX: Final = 32
-"""Slices for which watches are gathered before the next cohort reads, so that more of them share it."""
+"""Maximum slices spent collecting lagging watches before a cohort reads, so that more share the read."""
 
 _EVERYTHING = Options()
 _DONE: Final = object()
@@ -67,17 +65,16 @@ _DONE: Final = object()
 @implementer(IWatchable)
 class Watches:
     """
-    All watches of one store.
+    Manages all watches on one store.
 
     Args:
-        store: The store that is watched.
-        failed: Called in the ``except`` clause when a receiver raised; the watches of that call are over.
-            Without it, the exception leaves `publish` or `work`.
+        failed: Called in the ``except`` clause after a receiver raised and the affected watches were
+            cancelled. If ``None``, the exception propagates from `publish` or `work`.
 
     Attributes:
-        count: Watches that are not over.
-        delivered: Events sent so far, each counted for every watch.
-        wake: Called when there is `work` to do; set by the code that runs it.
+        count: The number of active watches.
+        delivered: The number of events delivered, summed over all watches.
+        wake: Set by the scheduler, and called when `work` needs to run.
     """
 
     def __init__(self, store: Store, failed: Callable[[], None] | None = None) -> None:
@@ -85,15 +82,15 @@ class Watches:
         self._failed = failed
         self._synced = Interests(store.revision + 1, synced=True)
         self._held: deque[Group] = deque()
-        """Synced groups that a large revision concerns and that are still to leave `_synced`."""
+        """Groups that match a large revision and have yet to be moved out of `_synced`."""
         self._leaving = Interests(0)
         """The groups that have left `_synced`; they wait for the rest of `_held`."""
-        self._future: OOBTree[tuple[int, int], Watch] = OOBTree()  # by next, and when it came
-        self._behind: dict[Watch, None] = {}  # but for those in cohorts
+        self._future: OOBTree[tuple[int, int], Watch] = OOBTree()  # by start revision and arrival order
+        self._behind: dict[Watch, None] = {}  # lagging watches not yet in a cohort
         self._cohorts: dict[int, Interests] = {}
         """
-        The cohort that has waited longest is first.  The key is a number of its own or, while watches may
-        still join, minus the hundred that their next revisions are in.
+        Waiting cohorts, oldest first.  The key is a sequence number or, while watches may still join,
+        ``-(next // COHORT_REVISIONS)``.
         """
         self._slow: dict[Any, dict[Watch, None]] = {}  # by receiver
         self._arrivals = 0
@@ -130,7 +127,7 @@ class Watches:
         return watch
 
     def _put(self, watch: Watch) -> None:
-        """Put a watch into the place that fits the revision it needs next."""
+        """Register a watch as synced, future or behind, according to its next revision."""
         next = watch.since
         if next == self.revision + 1:
             self._synced.add(watch)
@@ -153,7 +150,7 @@ class Watches:
             self._unpublished.clear()
 
     def _take(self, watch: Watch) -> None:
-        """Take a watch from where it is."""
+        """Remove a watch from the collection that holds it."""
         place: Any = watch.place
         self._departures += 1
         if type(place) is Group:
@@ -182,12 +179,12 @@ class Watches:
 
     @property
     def waiting(self) -> int:
-        """How many revisions are still to be told to the watches that do not lag behind."""
+        """The number of revisions queued for delivery to synced watches."""
         return len(self._unpublished)
 
     @property
     def lagging(self) -> int:
-        """How many watches need changes that are history already."""
+        """The number of watches that must catch up from history."""
         return self.count - self._synced.count - len(self._future)
 
     # Publishing.
@@ -208,7 +205,7 @@ class Watches:
             self.wake()
 
     def _publish(self) -> None:
-        """Send the next revisions to synced watches: one slice."""
+        """Deliver one slice of queued revisions to synced watches."""
         unpublished = self._unpublished
         too_large = self._unpublished_bytes > UNPUBLISHED_BYTES_MAX
         if unpublished and (too_large or len(unpublished) > UNPUBLISHED_MAX):
@@ -228,7 +225,7 @@ class Watches:
             departures = self._departures
             for group, receiver, watches, batch in concerned:
                 if self._departures != departures:
-                    # A receiver called before may have cancelled some.
+                    # An earlier receiver may have cancelled some of these watches.
                     watches = [watch for watch in watches if watch.place is group]
                 for watch in self._tell(receiver, watches, batch):
                     self._wait_for_room(watch)
@@ -239,7 +236,7 @@ class Watches:
             self._unpublished_bytes = 0
 
     def _reached(self, revision: int) -> None:
-        """Note that synced watches have, or do not want, everything up to ``revision``."""
+        """Record that synced watches are up to date through ``revision``."""
         self.revision = revision
         self._synced.next = revision + 1
         if self._large.last <= revision:
@@ -247,14 +244,14 @@ class Watches:
             self._synced.fresh = None
 
     def _begin(self, revision: int) -> None:
-        """Make the future watches that want ``revision`` first synced."""
+        """Move the future watches that start at ``revision`` to the synced set."""
         if self._future:
             for watch in list(self._future.values((revision, 0), (revision + 1, 0))):
                 self._take(watch)
                 self._synced.add(watch)
 
     def _concerned(self, main: int, made: Changes) -> list[tuple[Group, Any, Sequence[Watch], Batch]]:
-        """The watches that a revision's changes concern now, by group and receiver, with their events."""
+        """Return the synced watches that match a revision, by group and receiver, with their events."""
         changes = [Change(*change) for change in made]
         told: list[tuple[Group, Any, Sequence[Watch], Batch]] = []
         for group, wanted in self._synced.concerned(changes).items():
@@ -267,7 +264,7 @@ class Watches:
         return told
 
     def reset(self) -> None:
-        """Let all watches catch up from the history, after the store was replaced by a newer one."""
+        """Make all watches catch up from history after a snapshot has replaced the store."""
         if self._store.changes is not None:
             self._store.changes = []
             self._unpublished.clear()
@@ -275,7 +272,7 @@ class Watches:
             self._fall_behind(self._store.revision)
 
     def _fall_behind(self, revision: int) -> None:
-        """Let synced watches get what was not published yet, up to ``revision``, from the history."""
+        """Turn the synced watches into a cohort that reads up to ``revision`` from history."""
         while self._held:  # these need an earlier revision than the others
             self._let_go()
         cohort, self._synced = self._synced, Interests(revision + 1, synced=True)
@@ -287,17 +284,17 @@ class Watches:
             self._take(watch)
             self._put(watch)
 
-    # Revisions of very many changes.
+    # Large revisions.
 
     def _look(self, changes: Changes) -> None:
-        """Find the watches that a part of a revision, which is being made, concerns."""
+        """Match one slice of a large revision in progress against the synced watches."""
         if self._synced.fresh is None:
             self._synced.fresh = []
         self._large.look(self._synced, changes)
 
     def _hold(self, main: int) -> None:
-        """Let the groups that a large revision concerns, and no others, get it from the history."""
-        if main < self._large.first:  # the first watch was added while it was made
+        """Mark the groups that match a large revision, so that only they read it from history."""
+        if main < self._large.first:  # the first watch was added during this revision
             self._fall_behind(main)
             return
         synced = self._synced
@@ -310,7 +307,7 @@ class Watches:
         self._reached(main)
 
     def _tell(self, receiver: Any, watches: Sequence[Watch], batch: Batch) -> list[Watch]:
-        """Send a batch to a receiver; return the watches that it refused and that are not over."""
+        """Deliver a batch to a receiver; return the still active watches for which it was refused."""
         if not watches:
             return []
         try:
@@ -322,14 +319,14 @@ class Watches:
         return [watch for watch in refused if watch.place is not None] if refused else []
 
     def _receiver_failed(self, watches: Sequence[Watch]) -> None:
-        """End the watches of a call in which the receiver raised; called in the ``except`` clause."""
+        """Cancel the watches whose receiver raised an exception.  Call this from the ``except`` clause."""
         for watch in watches:
             self.cancel(watch)
         if self._failed is None:
             raise
         self._failed()
 
-    # The history.
+    # Catching up from history.
 
     def work(self) -> Work[None]:
         readings: deque[Work[None]] = deque()
@@ -350,14 +347,14 @@ class Watches:
                 yield
         finally:
             for reading in readings:
-                reading.close()  # its watches go on waiting; PyPy would end it at some time later
+                reading.close()  # requeues its cohort now; PyPy would finalize the generator later
 
     def _gather(self) -> None:
-        """Put watches that are behind into cohorts that need about the same revisions: one slice."""
+        """Assign one slice of lagging watches to cohorts by their next revision."""
         for watch in list(islice(self._behind, SLICE_GROUPS)):
             next = watch.since
             if watch.place is not self._behind:
-                continue  # a receiver called before has cancelled it
+                continue  # cancelled by an earlier receiver
             if next < self._store.compact_revision:
                 self._compacted(watch)
             elif not watch.receiver.ready:
@@ -372,14 +369,14 @@ class Watches:
                 cohort.add(watch)
 
     def _wait(self, cohort: Interests) -> None:
-        """Queue a cohort to go on when it is its turn."""
+        """Queue a non-empty cohort for its next history read."""
         if cohort.count:
             self._arrivals += 1
             self._cohorts[self._arrivals] = cohort
             self.wake()
 
     def _let_go(self) -> None:
-        """Move groups that a large revision concerns from the synced ones into one cohort: one slice."""
+        """Move one slice of the groups that match a large revision from the synced set into a cohort."""
         held, leaving = self._held, self._leaving
         if not leaving.count:
             leaving.next = held[0].held
@@ -392,9 +389,9 @@ class Watches:
             self._wait(leaving)
 
     def _catch_up(self) -> Work[None]:
-        """Send a cohort the next revisions of the history, or a single large one."""
+        """Deliver the next batch of history to the cohort that has waited longest."""
         if not self._cohorts:
-            return  # another cohort took in these watches meanwhile
+            return  # The watches were merged into another cohort.
         cohort = self._cohorts.pop(next(iter(self._cohorts)))
         store = self._store
         try:
@@ -414,7 +411,7 @@ class Watches:
             self._wait(cohort)
 
     def _end_compacted(self, cohort: Interests, compacted: int) -> Work[None]:
-        """End those watches of a cohort whose next revision is compacted away."""
+        """Cancel the watches in a cohort whose next revision has been compacted."""
         for count, watch in enumerate(list(cohort), 1):
             if watch.place is not None and watch.next < compacted:
                 self._compacted(watch)
@@ -430,7 +427,7 @@ class Watches:
             self._receiver_failed([watch])
 
     def _join(self, cohort: Interests) -> Interests:
-        """Make a slice of a cohort that has caught up synced; return the rest."""
+        """Move one slice of a caught-up cohort to the synced set, and return the remainder."""
         synced = self._synced
         if synced.count < min(cohort.count, SLICE_GROUPS) and synced.fresh is None and not self._held:
             # Move the smaller set into the larger one.
@@ -441,10 +438,10 @@ class Watches:
         return cohort
 
     def _tell_history(self, cohort: Interests, found: Found, reached: int) -> Work[None]:
-        """Send the events found up to a revision to the watches that want them."""
+        """Deliver historical events, up to revision ``reached``, to the matching watches."""
         told = size = 0
         for group, (mains, events) in found.items():
-            batches: dict[int, Batch] = {}  # by where they begin
+            batches: dict[int, Batch] = {}  # by index of the first event
             for receiver in list(group.receivers):
                 parts: dict[int, list[Watch]] = {}
                 for watch in group.receivers.get(receiver, ()):
@@ -465,7 +462,7 @@ class Watches:
     def _tell_behind(
         self, group: Group, receiver: Any, watches: list[Watch], batch: Batch, reached: int
     ) -> None:
-        """Send a batch to a receiver's watches; those that it has no more room for wait."""
+        """Deliver a batch of history to a receiver, and mark its watches as slow if it is full."""
         watches = [watch for watch in watches if watch.place is group]
         for watch in self._tell(receiver, watches, batch):
             self._wait_for_room(watch)

@@ -1,7 +1,7 @@
 """
-pb: etcd's messages, as Python classes.
+etcd's protobuf messages as Python classes.
 
-One ``.proto`` file per file of etcd's, under the same name; ``make proto`` makes modules and stubs::
+The ``.proto`` files are named like etcd's.  ``make proto`` generates the modules and type stubs::
 
     from twistedetcd.pb import kv_pb2, rpc_pb2
 
@@ -19,9 +19,7 @@ module                              package                 holds
 ``health_pb2``                      grpc.health.v1          the health service
 ==================================  ======================  ==========================================
 
-The classes live in a pool of our own (``pool.POOL``), never in the process-wide one: see ``pool.py``.
-
-Yours to change: a field that a newer etcd added, in the ``.proto`` file, then ``make proto``.
-With care: ``pool.py`` and ``generate.py``; they must work with protobuf 5, 6 and 7.
-Never: a name or number that etcd gave; a generated file by hand.
+The classes use a private descriptor pool (see ``pool.py``).  Names and field numbers must match etcd's. To
+add a field, edit the ``.proto`` file, never a generated one.  ``pool.py`` and ``generate.py`` must support
+protobuf 5, 6 and 7.
 """

@@ -1,9 +1,8 @@
 """
-generate: the ``.proto`` files of this directory in, the ``*_pb2.py`` and ``*_pb2.pyi`` beside them out.
+Generates ``*_pb2.py`` and ``*_pb2.pyi`` from this directory's ``.proto`` files, for ``make proto``.
 
-``make proto`` runs it.  protoc parses the files and writes the stubs; the modules are our own,
-because protoc's put their messages into the process-wide pool and refuse a protobuf older than itself.
-Needs grpcio-tools, which nobody needs at run time.
+protoc (from grpcio-tools, a development dependency) parses the files and writes the stubs.  Its modules are
+not used, because they register in the default descriptor pool and reject older protobuf runtimes.
 """
 
 from __future__ import annotations
@@ -25,28 +24,14 @@ STUB_HEADER = HEADER + "# {protoc}\n"
 
 
 def protoc(*arguments: str) -> str:
-    """
-    Run protoc in the root of the checkout.
-
-    Returns:
-        What it printed.
-
-    Raises:
-        subprocess.CalledProcessError: It refused a file, or grpcio-tools is not installed.
-    """
+    """Run protoc in the repository root and return its output, or raise ``CalledProcessError``."""
     command = [sys.executable, "-m", "grpc_tools.protoc", *arguments]
     return subprocess.run(command, check=True, cwd=ROOT, stdout=subprocess.PIPE, text=True).stdout
 
 
 def generate(version: str) -> dict[str, str]:
     """
-    Make every module and stub, in memory.
-
-    Args:
-        version: What ``protoc --version`` says; stubs differ between versions, so they name theirs.
-
-    Returns:
-        Name of each file, and its text.
+    Return each module's and stub's text by file name.  Stubs vary with protoc's ``version`` and cite it.
     """
     protos = sorted(str(path.relative_to(ROOT)) for path in HERE.glob("*.proto"))
     texts = {}
@@ -64,7 +49,7 @@ def generate(version: str) -> dict[str, str]:
 
 
 def module_text(file: FileDescriptorProto) -> str:
-    """The module that defines one file's messages, after those of the files that it imports."""
+    """Return the source of a module that imports a file's dependencies and defines its messages."""
     for message in file.message_type:
         _clear_json_names(message)
     imports = [f"{Path(name).stem}_pb2" for name in file.dependency]
@@ -75,7 +60,7 @@ def module_text(file: FileDescriptorProto) -> str:
 
 
 def _clear_json_names(message: DescriptorProto) -> None:
-    """protoc spells out what follows from a field's name; leaving it out halves the descriptor."""
+    """Remove the redundant JSON field names that protoc adds, which halves the descriptor's size."""
     for field in message.field:
         field.ClearField("json_name")
     for nested in message.nested_type:
@@ -93,7 +78,7 @@ def _literals(data: bytes) -> Iterator[str]:
 
 
 def main() -> None:
-    """Bring the committed files up to date."""
+    """Regenerate the modules and stubs in this directory."""
     for name, text in generate(protoc("--version").strip()).items():
         (HERE / name).write_text(text)
 

@@ -1,9 +1,8 @@
 """
-pool: a descriptor pool of our own, and how a generated module fills itself from it.
+The private descriptor pool of the generated modules.
 
-A process has one default pool, where two files that define ``etcdserverpb.RangeRequest`` cannot both live.
-Ours stay out of it, so an application may import any other etcd client's messages beside ours.
-The price: a message of theirs is never a message of ours; pass bytes between them.
+The default pool allows only one definition of ``etcdserverpb.RangeRequest``.  A private pool lets an
+application also import another etcd client.  The two sets of classes are distinct: exchange serialized bytes.
 """
 
 from __future__ import annotations
@@ -16,16 +15,14 @@ from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
 from google.protobuf.message_factory import GetMessageClass
 
 POOL = DescriptorPool()
-"""Holds every message of this package and nothing else."""
+"""The descriptor pool for this package's messages."""
 
 
 def define(namespace: dict[str, Any], serialized_file: bytes) -> None:
     """
-    Put one file's messages and enums into a module.
+    Define the messages and enums of a serialized ``FileDescriptorProto`` in a module's ``globals()``.
 
-    Args:
-        namespace: The ``globals()`` of the generated module; its ``__name__`` becomes the classes' module.
-        serialized_file: A serialized ``FileDescriptorProto``.  The files it imports must be defined already.
+    The file's dependencies must already be defined.
     """
     file: FileDescriptor = POOL.AddSerializedFile(serialized_file)
     namespace["DESCRIPTOR"] = file

@@ -1,8 +1,4 @@
-"""
-services: every gRPC method we know, by its path.
-
-Made from the descriptors when it is imported, so a method added to a ``.proto`` file is here at once.
-"""
+"""A registry of gRPC methods, built from the protobuf descriptors at import time."""
 
 from __future__ import annotations
 
@@ -20,17 +16,7 @@ from twistedetcd.pb import health_pb2, rpc_pb2, v3election_pb2, v3lock_pb2
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """
-    One gRPC method.
-
-    Attributes:
-        service: Full name of its service, such as ``etcdserverpb.KV``.
-        name: Its name inside the service, such as ``Range``.
-        request: Class of the one message, or of each message of the stream, that the client sends.
-        response: The same for the server.
-        client_streaming: Whether the client sends any number of messages.
-        server_streaming: Whether the server does.
-    """
+    """A gRPC method's signature.  ``service`` is fully qualified, such as ``etcdserverpb.KV``."""
 
     service: str
     name: str
@@ -46,7 +32,7 @@ class Method:
 
 
 def _methods(file: FileDescriptor) -> Iterator[Method]:
-    # The streaming flags come from the file as a message: not every protobuf has them on its descriptors.
+    # Read the streaming flags from the proto, because some protobuf versions omit them from descriptors.
     proto = FileDescriptorProto()
     file.CopyToProto(proto)
     for service_proto in proto.service:
@@ -70,7 +56,7 @@ METHODS: Mapping[str, Method] = MappingProxyType(
         for method in _methods(module.DESCRIPTOR)
     }
 )
-"""Every method by its path."""
+"""All gRPC methods, by request path."""
 
 SERVICES: Mapping[str, Mapping[str, Method]] = MappingProxyType(
     {
@@ -78,4 +64,4 @@ SERVICES: Mapping[str, Mapping[str, Method]] = MappingProxyType(
         for service in dict.fromkeys(method.service for method in METHODS.values())
     }
 )
-"""Every service by its full name: method name, then method."""
+"""All gRPC methods, by full service name and then method name."""

@@ -1,13 +1,10 @@
 """
-snap: raft snapshots, where a restart begins to read the log, and images of whole stores.
+Raft snapshots, which mark where WAL replay starts, and database snapshots ("images" in class names).
 
-``files.py`` keeps raft snapshots in files of etcd's format; `twistedetcd.testing.memory_snapshots` is for
-tests.  Each implements `twistedetcd.interfaces.ISnapshotter`.  An image is a store as one bbolt file
-(``bbolt/``); ``images.py`` keeps those that are received, ``install.py`` replaces a store by one, and
-``stores.py`` does both for a member.
+``files.py`` implements `twistedetcd.interfaces.ISnapshotter` for raft snapshots.  A database snapshot is a
+bbolt file (``bbolt/``): ``images.py`` stores received ones, ``install.py`` loads one into a backend, and
+``stores.py`` combines both for a member.
 
-Yours to change: where else snapshots are kept.
-With care: what is durable in which order; a snapshot counts only once the log has its record, and a store
-that is half replaced is marked.
-Never: the bytes on disk (they are etcd's), or the removal of a snapshot that a start may need.
+The file formats are etcd's.  A snapshot is valid only once the WAL records it, and is kept while a restart
+may need it.  A backend is marked while a snapshot is partially installed.
 """

@@ -1,8 +1,8 @@
 """
-Snapshots in files, as etcd keeps them: ``%016x-%016x.snap``, named by term and index.
+Raft snapshot files in etcd's format: ``%016x-%016x.snap``, named by term and index.
 
-A file holds {crc=1, data=2}; ``data`` is a raftpb.Snapshot and ``crc`` its CRC-32C.  Of the state, etcd's own
-hold a legacy copy of the membership; ours hold none, as it is in the backend.
+A file holds {crc=1, data=2}: a raftpb.Snapshot and its CRC-32C.  etcd's legacy copy of the membership is
+omitted, because the backend stores the membership.
 """
 
 from __future__ import annotations
@@ -31,14 +31,7 @@ _TEMPORARY = "snap.tmp"
 
 @implementer(ISnapshotter)
 class SnapshotFiles:
-    """
-    The snapshots in one directory, which may hold other files too.
-
-    Args:
-        files: The file system.
-        directory: Where; it must be there.
-        sync: Whether what is written is synced; a machine that stops may otherwise lose it.
-    """
+    """Stores raft snapshots in an existing, possibly shared directory.  ``sync=False`` skips fsync."""
 
     _log = Logger()
 
@@ -48,7 +41,7 @@ class SnapshotFiles:
         self._sync = sync
 
     def save(self, snapshot: Snapshot) -> None:
-        """See `ISnapshotter.save`.  The file gets its name once it is whole."""
+        """Write a snapshot to a temporary file and rename it into place."""
         data = encode_snapshot(snapshot)
         temporary = self._path(_TEMPORARY)
         self._files.remove(temporary)
@@ -65,10 +58,10 @@ class SnapshotFiles:
 
     def load(self) -> Iterator[Snapshot]:
         """
-        See `ISnapshotter.load`.  A damaged file gets ``.broken`` added to its name.
+        Yield the valid snapshots, newest first, and rename corrupt files to ``*.broken``.
 
-        What is yielded is durable, as the log before it may be removed.  A file that reads back may still not
-        be on the disk, so it is written again (see `twistedetcd.wal.segments.write_again`).
+        Each file is first rewritten to make it durable (see `twistedetcd.wal.segments.write_again`), because
+        the caller may then purge the WAL before it.
         """
         for index, term in self.list():
             path = self._path(_name(index, term))
@@ -87,12 +80,7 @@ class SnapshotFiles:
                 yield snapshot
 
     def read(self, index: int, term: int) -> Snapshot:
-        """
-        Read one, and change nothing.
-
-        Raises:
-            ValueError: It is damaged.
-        """
+        """Read a snapshot without modifying any file; raise `ValueError` if it is corrupt."""
         return self._read(self._path(_name(index, term)))
 
     def _read(self, path: str) -> Snapshot:
@@ -109,7 +97,7 @@ class SnapshotFiles:
         return decode_snapshot(envelope.data)
 
     def _write_again(self, path: str) -> None:
-        """Write a file again in place, which a full disk allows."""
+        """Rewrite and fsync a file in place, which works even on a full disk."""
         file = self._files.open(path)
         try:
             file.write(0, file.read(0, file.size()))
@@ -119,13 +107,12 @@ class SnapshotFiles:
         self._files.sync_directory(self._directory)
 
     def list(self) -> list[tuple[int, int]]:
-        """See `ISnapshotter.list`."""
         found = filter(None, map(_NAME.fullmatch, self._files.list(self._directory)))
         by_name = sorted(((int(match[1], 16), int(match[2], 16)) for match in found), reverse=True)
         return [(index, term) for term, index in by_name]
 
     def purge(self, keep: int, index: int) -> int:
-        """See `ISnapshotter.purge`.  Nothing needs a file to be gone, so nothing is synced."""
+        """Delete all but the newest ``keep`` snapshots up to ``index``.  Deletion needs no fsync."""
         counted = [name for name in self.list() if name[0] <= index]
         surplus = counted[keep:] if keep else []
         for name in reversed(surplus):

@@ -1,7 +1,7 @@
 """
-Images of stores in files, as etcd keeps those that it received: ``%016x.snap.db``, named by index.
+Received database snapshots, named by index as in etcd: ``%016x.snap.db``.
 
-A file has its name only once all of it was there, was read to its end, and is durable.
+A file is renamed into place only when it is complete, verified and durable.
 """
 
 from __future__ import annotations
@@ -20,12 +20,9 @@ _TEMPORARY: Final = ".snap.db.tmp"
 
 class ImageFiles:
     """
-    The images in one directory, which may hold other files too.  Every call blocks.
+    Stores database snapshots in an existing, possibly shared directory.
 
-    Args:
-        files: The file system.
-        directory: Where; it must be there.
-        sync: Whether what is written is synced; a machine that stops may otherwise lose it.
+    All methods block and may raise `OSError`.  ``sync=False`` skips fsync.
     """
 
     def __init__(self, files: IFiles, directory: str, sync: bool = True) -> None:
@@ -35,59 +32,33 @@ class ImageFiles:
         self._received = 0
 
     def clear(self) -> None:
-        """
-        Remove the images that an earlier process did not receive completely.
-
-        Raises:
-            OSError: The disk refused.
-        """
+        """Delete the partially received snapshots that an earlier process left."""
         for name in self._files.list(self._directory):
             if name.endswith(_TEMPORARY):
                 self._files.remove(os.path.join(self._directory, name))
 
     def receive(self, index: int, bytes_max: int) -> Receiving:
         """
-        Begin to take in an image; any number of them may come at once, and may be of one index.
-
-        Args:
-            index: The index of the last log entry that it must have.
-            bytes_max: Its length at most.
-
-        Raises:
-            OSError: The disk refused.
+        Start receiving the snapshot at raft index ``index``.  Transfers may overlap, even for one index.
         """
         self._received += 1
         temporary = os.path.join(self._directory, f"{self._received}{_TEMPORARY}")
         return Receiving(self._files, temporary, self._path(index), index, bytes_max, self._sync)
 
     def list(self) -> list[int]:
-        """The index of each, the newest first."""
+        """Return the indexes of the stored snapshots, newest first."""
         found = filter(None, map(_NAME.fullmatch, self._files.list(self._directory)))
         return sorted((int(match[1], 16) for match in found), reverse=True)
 
     def open(self, index: int) -> IFile:
-        """
-        Open an image, for `ImageFile`.
-
-        Raises:
-            FileNotFoundError: There is none.
-            OSError: The disk refused.
-        """
+        """Open the snapshot at ``index`` for `ImageFile`, or raise `FileNotFoundError`."""
         return self._files.open(self._path(index))
 
     def purge(self, index: int) -> int:
         """
-        Remove the images that are older than ``index``; a crash may bring them back.
+        Delete the snapshots below ``index``, without fsync, and return their number.
 
-        Args:
-            index: No image below it is needed any more, not even one that waits to be installed or is half
-                installed.
-
-        Returns:
-            How many are gone.
-
-        Raises:
-            OSError: The disk refused.
+        The caller must ensure that none of them is partially installed or awaits installation.
         """
         surplus = [one for one in self.list() if one < index]
         for one in reversed(surplus):
@@ -100,9 +71,9 @@ class ImageFiles:
 
 class Receiving:
     """
-    An image on its way in; made by `ImageFiles.receive`.  Ends with `finish` or `abort`.
+    An incoming database snapshot, created by `ImageFiles.receive` and ended by `finish` or `abort`.
 
-    When a call fails, the transfer is over, and what was received is removed, if the disk allows it.
+    Any failure aborts the transfer.
     """
 
     def __init__(
@@ -120,13 +91,7 @@ class Receiving:
         """Bytes received so far."""
 
     def write(self, chunk: bytes) -> None:
-        """
-        Add the next bytes.
-
-        Raises:
-            SnapshotImageError: The image is longer than ``bytes_max``.
-            OSError: The disk refused.
-        """
+        """Append a chunk; raise `SnapshotImageError` if the snapshot would exceed ``bytes_max``."""
         assert self._file is not None, "it is over"
         try:
             if self.size_bytes + len(chunk) > self._bytes_max:
@@ -139,13 +104,10 @@ class Receiving:
 
     def finish(self) -> None:
         """
-        Read the complete image to its end, and give it its name.  It is durable on return.
-
-        An image of the same index is replaced.  This takes its time, since every record is read.
+        Verify every record, which is slow, then store the snapshot durably, replacing any at the same index.
 
         Raises:
-            SnapshotImageError: It is damaged, incomplete, or has another index.
-            OSError: The disk refused.
+            SnapshotImageError: The snapshot is corrupt, incomplete, or has the wrong index.
         """
         file = self._file
         assert file is not None, "it is over"
@@ -168,12 +130,7 @@ class Receiving:
             self._files.sync_directory(os.path.dirname(self._path))
 
     def abort(self) -> None:
-        """
-        Give the transfer up.
-
-        Raises:
-            OSError: The disk refused to remove what had come; `ImageFiles.clear` will.
-        """
+        """Cancel the transfer and delete its file.  If deletion fails, `ImageFiles.clear` retries it."""
         if self._file is not None:
             self._file.close()
             self._file = None

@@ -1,9 +1,9 @@
 """
-Replaces a store by an image, in batches of which each is durable before the next.
+Installs a database snapshot into a backend, one durable batch at a time.
 
-Meanwhile the store has parts of both.  So the first batch marks it, and the last one, which brings the
-consistent index, removes the mark.  If a store is marked when it is opened, the image must be installed again
-from the beginning before anything reads from the store.  Until then the image's file must be kept.
+The first batch writes an installation marker; the last removes it and sets the consistent index.  A backend
+that is opened with the marker holds mixed data and must not be read until the installation has been repeated,
+so the snapshot file must be kept until then.
 """
 
 from __future__ import annotations
@@ -17,19 +17,16 @@ from twistedetcd.schema import INSTALLING, META
 from twistedetcd.snap.bbolt.pages import Pair
 from twistedetcd.snap.bbolt.reading import ImageFile
 
-OPERATIONS_MAX: Final = 10_000  # of a batch
-BYTES_MAX: Final = 4 * 1024 * 1024  # of a batch; a larger value has one to itself
+OPERATIONS_MAX: Final = 10_000  # per batch
+BYTES_MAX: Final = 4 * 1024 * 1024  # per batch; a larger value gets its own batch
 
 
 def installing(view: IReadTransaction) -> int | None:
     """
-    Whether a store is half replaced.
-
-    Returns:
-        The index of the image that must be installed again, or ``None``.
+    Return the index of a partially installed snapshot, or ``None``.
 
     Raises:
-        BackendError: The mark is damaged.
+        BackendError: The installation marker is corrupt.
     """
     mark = view.get(META, INSTALLING)
     if mark is None:
@@ -46,21 +43,14 @@ def install(
     bytes_max: int = BYTES_MAX,
 ) -> Work[None]:
     """
-    Replace all that a backend has by what an image has.
+    Replace a backend's content with a database snapshot, writing one batch per slice.
 
-    Each slice writes one batch, and must be run where the backend is written to.  Views that are open keep
-    what they see.
-
-    Args:
-        backend: Nothing else may write to it meanwhile.
-        image: It is not checked beforehand: when it turns out to be damaged, the store stays marked.
-        operations_max: The most keys in a batch.
-        bytes_max: The most bytes in one, by its keys and values, as long as it has more than one key.
+    Run this in the backend's writer thread, with no other writer.  Open read transactions are unaffected. The
+    snapshot is not verified first: if it is corrupt, the installation marker remains.
 
     Raises:
-        SnapshotImageError: The image is damaged, or has more in the bucket ``meta`` than fits into one batch.
-        BackendError: The engine refused.
-        OSError: The disk refused.
+        SnapshotImageError: The snapshot is corrupt, or its ``meta`` bucket exceeds one batch.
+        BackendError: A write failed.
     """
     batches = _batches(image.pairs(META), operations_max, bytes_max)
     meta = dict(next(batches, []))
@@ -104,7 +94,7 @@ def _buckets(backend: IBackend) -> list[bytes]:
 
 
 def _some_keys(backend: IBackend, bucket: bytes, operations_max: int, bytes_max: int) -> list[bytes]:
-    """The first keys of a bucket other than the mark; no more than can be read in one slice."""
+    """Return one batch of a bucket's first keys, skipping the installation marker."""
     keys: list[bytes] = []
     size = 0
     view = backend.read()

@@ -1,9 +1,7 @@
 """
-The images of whole stores on one member's disk, received from other members or sent to them.
+The database snapshots that a member sends to and receives from its peers.
 
-Yours to change: where they are kept.
-With care: when a file may be removed; until its store is whole in the engine, it is the only copy.
-Never: what an image holds; that is for ``bbolt/``.
+A received file is the only copy of its data until the backend has stored all of it durably.
 """
 
 from __future__ import annotations
@@ -24,14 +22,7 @@ _ALL = 1 << 64  # an index above all others
 
 
 class Images:
-    """
-    The images of one member.
-
-    Args:
-        files: The file system.
-        directory: Where they are kept.
-        sync: Whether they are synced.
-    """
+    """Creates, receives and installs a member's database snapshots.  ``sync=False`` skips fsync."""
 
     def __init__(self, files: IFiles, directory: str, sync: bool) -> None:
         self._directory = directory
@@ -39,18 +30,15 @@ class Images:
 
     def recover(self, backend: IBackend, snapshot_index: int, applied_index: int) -> None:
         """
-        Install the image that the last process did not finish installing, or that the engine has lost.
-
-        Images that are not needed any more are removed.  Blocks.
+        At startup, redo a snapshot installation that was interrupted or lost; delete obsolete files.  Blocks.
 
         Args:
-            backend: The engine, not in use yet.
-            snapshot_index: The snapshot that the log is read from.
-            applied_index: The last entry that the backend has applied.
+            backend: The backend, not yet in use.
+            snapshot_index: The index at which WAL replay starts.
+            applied_index: The last entry applied to the backend.
 
         Raises:
-            MemberError: The image that is needed is not there, or cannot be used.
-            OSError: The disk refused.
+            MemberError: The required snapshot is missing or unusable.
         """
         self._files.clear()
         view = backend.read()
@@ -67,20 +55,20 @@ class Images:
     # See `twistedetcd.server.storage.snapshot_transfer.Images`.
 
     def measure(self, view: IReadTransaction) -> Work[IImage]:
-        """Make an image of what a view shows; the image closes the view in the end."""
+        """Prepare a database snapshot of ``view``.  Closing the snapshot closes the view."""
         return Outgoing((yield from measure(view)), view)
 
     def receive(self, index: int, bytes_max: int) -> Receiving:
-        """Begin to receive an image."""
+        """Start receiving the database snapshot at ``index``."""
         return self._files.receive(index, bytes_max)
 
     def install(self, backend: IBackend, index: int) -> Work[None]:
         """
-        Replace all that a backend has by a received image; each slice is one batch.
+        Replace a backend's content with a received snapshot, writing one batch per slice.
 
         Raises:
-            MemberError: There is no such image, or it cannot be used.
-            BackendError: The engine refused.
+            MemberError: The snapshot is missing or unusable.
+            BackendError: A write failed.
         """
         if index not in self._files.list():
             raise MemberError(
@@ -94,17 +82,17 @@ class Images:
             file.close()
 
     def installed(self, backend: IBackend, index: int) -> None:
-        """Remove the installed image, unless the engine may lose what it wrote, and all older ones."""
+        """Delete snapshots older than the installed one, and that one too if the backend is durable."""
         self._files.purge(index + 1 if backend.durable else index)
 
     def too_late(self, index: int) -> None:
-        """Remove the images up to ``index``, which a durable engine has reached."""
+        """Delete the snapshots up to ``index``, which a durable backend has already applied."""
         self._files.purge(index + 1)
 
 
 @implementer(IImage)
 class Outgoing:
-    """An image that holds a view of the engine while it is sent."""
+    """An outgoing database snapshot, which keeps a read transaction open until it is closed."""
 
     def __init__(self, image: Image, view: IReadTransaction) -> None:
         self._image = image
@@ -112,9 +100,7 @@ class Outgoing:
         self.size_bytes = image.size_bytes
 
     def chunks(self) -> Iterator[bytes]:
-        """See `IImage.chunks`."""
         return self._image.chunks()
 
     def close(self) -> None:
-        """See `IImage.close`."""
         self._view.close()

@@ -1,7 +1,7 @@
 """
-The conformance kit of `IBackend`: an engine that passes it can carry a member.
+The conformance suite for `IBackend` implementations.
 
-Mix it into a trial test case and name the engine's factory::
+Mix it into a trial test case and set the backend's factory::
 
     from twisted.trial.unittest import SynchronousTestCase
     from twistedetcd.testing.backend import BackendKit
@@ -9,9 +9,9 @@ Mix it into a trial test case and name the engine's factory::
     class MyEngineTests(BackendKit, SynchronousTestCase):
         factory = MyEngineFactory()
 
-An engine that loses everything when it is closed also sets ``durable = False``.  Failures that only your
-engine can have (a full disk, a file of another format) need tests of your own: the engine must raise
-`BackendError`, and must not have written any part of the batch.
+Set ``durable = False`` for a backend that loses its data when closed.  Add your own tests for failures
+specific to the backend, such as a full disk or an unknown file format: it must raise `BackendError` without
+writing any part of the batch.
 """
 
 from __future__ import annotations
@@ -30,24 +30,24 @@ from twistedetcd.interfaces import IBackend, IBackendFactory, IReadTransaction
 if TYPE_CHECKING:
     from twisted.trial.unittest import SynchronousTestCase as _Case
 else:
-    _Case = object  # so that trial does not take the kit itself for a test case
+    _Case = object  # keeps trial from collecting the mixin as a test case
 
 Pairs = list[tuple[bytes, bytes]]
 BUCKET = b"key"
 KEY_BYTES_MAX = 500
-_MANY = 2500  # keys; more than an engine reads in one go
+_MANY = 2500  # more keys than a backend reads in one chunk
 
 
 class BackendKit(_Case):
     """
-    Tests of an engine; see the module's text.
+    A test mixin that checks a storage backend against the `IBackend` contract.
 
     Attributes:
-        factory: Makes the engine.
-        durable: Whether what was written is there again after `IBackend.close` and another open.
+        factory: The factory of the backend under test.
+        durable: Whether data survives closing and reopening the backend.
         cache_bytes: The size of the backend's cache, as `factory` opens it.  One test stores ten times that.
-        backend: The engine under test, new and empty for each test.
-        directory: Where it is.
+        backend: The backend under test, new and empty for each test.
+        directory: The backend's data directory.
     """
 
     factory: ClassVar[IBackendFactory]
@@ -62,22 +62,22 @@ class BackendKit(_Case):
         self.addCleanup(self.close_all)
         self.backend = self.open()
 
-    # Helpers, for your own tests too.
+    # Helpers, also available to subclasses.
 
     def open(self) -> IBackend:
-        """Open the engine in `directory`; it is closed when the test ends."""
+        """Open the backend in `directory`; it is closed when the test ends."""
         backend = self.factory.open(self.directory)
         self._open.append(backend)
         return backend
 
     def view(self) -> IReadTransaction:
-        """A view, closed when the test ends."""
+        """Open a read transaction that is closed when the test ends."""
         view = self.backend.read()
         self._views.append(view)
         return view
 
     def close_all(self) -> None:
-        """Close the views, then the engines."""
+        """Close all read transactions, then all backends."""
         views, self._views = self._views, []
         for view in views:
             view.close()
@@ -86,7 +86,7 @@ class BackendKit(_Case):
             backend.close()
 
     def reopen(self) -> None:
-        """Close the engine and open it again."""
+        """Close and reopen the backend."""
         self.close_all()
         self.backend = self.open()
 
@@ -97,7 +97,7 @@ class BackendKit(_Case):
         )
 
     def content(self, view: IReadTransaction | None = None, bucket: bytes = BUCKET) -> Pairs:
-        """All of a bucket, as a view has it; a new view if none is given."""
+        """Return all pairs in a bucket, read from ``view`` or from a new read transaction."""
         if view is not None:
             return list(view.range(bucket, b"", None))
         fresh = self.backend.read()
@@ -109,7 +109,7 @@ class BackendKit(_Case):
     # Contracts.
 
     def test_contracts(self) -> None:
-        """Factory, engine and view must provide their interfaces; name and help must fit a command line."""
+        """Factory, backend and view provide their interfaces; the name is lowercase, the help one line."""
         verifyObject(IBackendFactory, self.factory)
         verifyObject(IBackend, self.backend)
         self.assertEqual(self.durable, self.backend.durable)
@@ -117,7 +117,7 @@ class BackendKit(_Case):
         self.assertEqual(self.factory.name.lower(), self.factory.name)
         self.assertNotIn("\n", self.factory.help)
 
-    # Reading what is there.
+    # Reading.
 
     def test_empty_bucket(self) -> None:
         """A bucket that was never written to reads as empty."""
@@ -128,7 +128,7 @@ class BackendKit(_Case):
         self.assertEqual([], view.buckets())
 
     def test_put_overwrite_delete(self) -> None:
-        """A key has the value that was written last, and none once it was deleted."""
+        """A read returns the last value written, or ``None`` after a delete."""
         self.write(a="1", b="1")
         self.write(a="2", b=None)
         view = self.view()
@@ -137,7 +137,7 @@ class BackendKit(_Case):
         self.assertEqual([(b"a", b"2")], self.content(view))
 
     def test_delete_what_is_not_there(self) -> None:
-        """Deleting a key that does not exist must be no error, in a bucket that does not exist either."""
+        """Deleting a missing key succeeds, even if the bucket does not exist."""
         self.write(a=None)
         self.write(b="1")
         self.write(a=None)
@@ -150,7 +150,7 @@ class BackendKit(_Case):
         self.assertEqual([(b"a", b"3")], self.content())
 
     def test_order_of_the_batch_means_nothing(self) -> None:
-        """The keys of a batch may come in any order, above, between and below those that are there."""
+        """A batch's keys may be unsorted, and may fall before, between or after existing keys."""
         self.write(m="1", c="1", x="1")
         self.write(z="2", a="2", n="2", b=None)
         self.write(b="3", y="3", c=None, zz="3", z=None)
@@ -168,7 +168,7 @@ class BackendKit(_Case):
         )
 
     def test_buckets_are_apart(self) -> None:
-        """The same key in two buckets is two keys; the buckets' names come in ascending order."""
+        """Buckets are independent key spaces, and their names are listed in ascending order."""
         self.backend.write({b"two": {b"k": b"2"}, b"one": {b"k": b"1"}})
         self.backend.write({b"two": {b"k": None}, b"three": {b"j": b"3"}})
         view = self.view()
@@ -177,7 +177,7 @@ class BackendKit(_Case):
         self.assertEqual([b"one", b"three", b"two"], view.buckets())
 
     def test_keys_of_every_length(self) -> None:
-        """Keys have 1 to 500 bytes, any bytes, and are ordered as bytes."""
+        """Keys are arbitrary strings of 1 to 500 bytes, sorted bytewise."""
         keys = [bytes([byte]) for byte in range(256)]
         keys += [b"\xff" * length for length in range(2, KEY_BYTES_MAX + 1)]
         keys += [b"\0" * length for length in (2, 3, KEY_BYTES_MAX)]
@@ -191,7 +191,7 @@ class BackendKit(_Case):
         self.assertEqual([(longest, values[longest])], list(view.range(BUCKET, longest, None)))
 
     def test_values_of_every_length(self) -> None:
-        """A value may be empty, and may have megabytes."""
+        """Values may range from empty to several megabytes."""
         values = {b"empty": b"", b"page": b"p" * 4096, b"zeros": b"\0" * 5, b"big": b"b" * (3 << 20)}
         self.backend.write({BUCKET: dict(values)})
         view = self.view()
@@ -212,7 +212,7 @@ class BackendKit(_Case):
                 self.assertEqual(expected, list(view.range(BUCKET, start, end)), (start, end))
 
     def test_get_many(self) -> None:
-        """Values come in the order asked for; a key that is not there is left out."""
+        """``get_many`` returns values in the requested order and omits missing keys."""
         self.write(a="1", b="2", c="3")
         view = self.view()
         self.assertEqual([b"3", b"1", b"2"], view.get_many(BUCKET, [b"c", b"a", b"b"]))
@@ -222,7 +222,7 @@ class BackendKit(_Case):
     # Views.
 
     def test_view_never_changes(self) -> None:
-        """Whatever is written after a view was opened, it reads as before; a new one sees all of it."""
+        """A read transaction is isolated from later writes, which a new transaction sees."""
         self.write(a="1", b="1", d="1")
         view = self.view()
         self.write(a="2", b=None, c="2")
@@ -234,7 +234,7 @@ class BackendKit(_Case):
         self.assertEqual([(b"a", b"2"), (b"c", b"2"), (b"d", b"1")], self.content())
 
     def test_view_of_before_a_bucket(self) -> None:
-        """A view that is older than a bucket sees nothing of it: not its name, and no error either."""
+        """A bucket created after a view was opened is unlisted and reads as empty in that view."""
         view = self.view()
         self.write(a="1")
         self.assertIsNone(view.get(BUCKET, b"a"))
@@ -246,7 +246,7 @@ class BackendKit(_Case):
         self.assertEqual([BUCKET], view.buckets())
 
     def test_view_outlives_many_writes(self) -> None:
-        """Views of different times each keep their own, whatever is deleted and brought back."""
+        """Concurrent views each keep their own state while keys are deleted and recreated."""
         views = [(self.view(), self.content())]
         for step in range(12):
             self.write(
@@ -258,7 +258,7 @@ class BackendKit(_Case):
         self.assertEqual(13, len({tuple(content) for _, content in views}))
 
     def test_renew(self) -> None:
-        """A renewed view has the newest state, and keeps that one from then on."""
+        """A renewed view sees the latest state and is isolated from later writes."""
         self.write(a="1")
         view = self.view()
         self.write(a="2", b="2")
@@ -271,7 +271,7 @@ class BackendKit(_Case):
         self.assertEqual([(b"a", b"3")], self.content(view))
 
     def test_iterating_while_writing(self) -> None:
-        """An iterator goes on over its view while keys ahead of and behind it are changed."""
+        """An open iterator is unaffected by writes before or after its position."""
         names = [b"%06d" % number for number in range(_MANY)]
         self.backend.write({BUCKET: dict.fromkeys(names, b"old")})
         view = self.view()
@@ -288,7 +288,7 @@ class BackendKit(_Case):
         self.assertEqual(names[5:-5], [key for key, _ in bounded])
 
     def test_two_iterators(self) -> None:
-        """Iterators of one view do not disturb each other, nor do gets between their steps."""
+        """Iterators and point reads on one view can be interleaved."""
         self.write(a="1", b="2", c="3")
         view = self.view()
         seen = []
@@ -299,7 +299,7 @@ class BackendKit(_Case):
         self.assertEqual([(b"b", b"2"), (b"c", b"3")], seen[0][1])
 
     def test_iterator_left_unfinished(self) -> None:
-        """An iterator may be given up, before or after its view is renewed or closed."""
+        """An iterator may be abandoned before or after its view is renewed or closed."""
         self.write(a="1", b="2")
         view = self.view()
         started, forgotten = view.range(BUCKET, b"", None), view.range(BUCKET, b"", None)
@@ -325,7 +325,7 @@ class BackendKit(_Case):
         self.assertEqual([(b"a", b"1")], self.content(other))
 
     def test_many_views_one_after_the_other(self) -> None:
-        """A closed view must release all that it used."""
+        """Closing a view releases its resources."""
         for step in range(300):
             view = self.backend.read()
             view.get(BUCKET, b"a")
@@ -337,7 +337,7 @@ class BackendKit(_Case):
     # Writing.
 
     def test_a_batch_is_seen_whole(self) -> None:
-        """While the writer's thread writes, a view sees each batch in all buckets, or in none."""
+        """A batch written in another thread becomes visible atomically across buckets."""
         steps = 40
 
         def work() -> None:
@@ -368,7 +368,7 @@ class BackendKit(_Case):
         self.assertEqual(steps, number)
 
     def test_model(self) -> None:
-        """After random batches, views of several ages must each read as a dictionary did at that time."""
+        """After random batches, each view matches a dictionary model from when the view was opened."""
         draw = random.Random(7)
         names = [b"%d" % number for number in range(40)]
         buckets = [b"a", b"b"]
@@ -414,7 +414,7 @@ class BackendKit(_Case):
     # Sizes.
 
     def test_sizes(self) -> None:
-        """Both sizes grow with writes; the size in use is never the larger one, and falls with deletes."""
+        """Both sizes grow with writes; the size in use never exceeds the total, and falls with deletes."""
         empty = self.backend.size_in_use_bytes()
         self.assertLessEqual(empty, self.backend.size_bytes())
         names = [b"%04d" % number for number in range(500)]
@@ -428,7 +428,7 @@ class BackendKit(_Case):
         self.assertLessEqual(self.backend.size_in_use_bytes(), self.backend.size_bytes())
 
     def test_space_is_used_again(self) -> None:
-        """Writing the same keys over and over does not grow the store without end."""
+        """Repeatedly overwriting the same keys reuses space, so the database size stays bounded."""
         names = [b"%04d" % number for number in range(100)]
         for step in range(30):
             self.backend.write({BUCKET: dict.fromkeys(names, b"%d" % (step % 10) * 1000)})
@@ -484,7 +484,7 @@ class BackendKit(_Case):
     # Opening and closing.
 
     def test_reopen(self) -> None:
-        """A durable engine must have all that was written when it is opened again, any other nothing."""
+        """After reopening, a durable backend has all its data and a non-durable one is empty."""
         self.write(b="1", a="2", c="3")
         self.backend.write({b"other": {b"x": b"y"}, BUCKET: {b"c": None}})
         self.reopen()
@@ -496,7 +496,7 @@ class BackendKit(_Case):
         self.assertEqual([*expected, (b"d", b"4")], self.content())
 
     def test_open_twice(self) -> None:
-        """Opening a durable engine twice must raise `BackendError` in one line, and not disturb the first."""
+        """Opening a durable backend twice raises a one-line `BackendError`; the first stays usable."""
         if not self.durable:
             return
         self.write(a="1")

@@ -1,11 +1,10 @@
 """
-wal: the write-ahead log, with all that a member must remember before it answers.
+The write-ahead log (WAL), which makes raft entries and hard state durable before a member responds.
 
-``record.py`` turns records into bytes and ``scanner.py`` bytes into records (neither does I/O);
-``segments.py`` names, fills and prepares the files; ``reading.py`` replays them; ``opening.py`` makes a log,
-locks one, and repairs its end; ``log.py`` is the log.  `twistedetcd.testing.memory_wal` is a log for tests.
+``log.py`` is the WAL.  ``record.py`` encodes records and ``scanner.py`` decodes them, without I/O.
+``segments.py`` manages the files, ``reading.py`` replays them, and ``opening.py`` creates, locks and repairs
+a WAL.  `twistedetcd.testing.memory_wal` is a WAL for tests.
 
-Yours to change: when and where the next segment is prepared.
-With care: what is written and synced in which order; every step must survive a crash before and after it.
-Never: the bytes on disk (they are etcd's), or a repair of what was once durable.
+The on-disk format is etcd's.  Writes and fsyncs are ordered so that a crash is safe at every step.  Repair
+never discards data that was once durable.
 """

@@ -1,4 +1,4 @@
-"""``--wal segments``: the log in etcd's format, which is the default."""
+"""The default WAL plugin, ``--wal segments``, which uses etcd's file format."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from twistedetcd.wal.segments import lock_segment, segments_in
 
 @implementer(IPlugin, IWALFactory)
 class SegmentsFactory:
-    """See `IWALFactory`."""
+    """Creates and opens a `SegmentedWAL`."""
 
     name = "segments"
     help = "Files of 16 MB in etcd's format."

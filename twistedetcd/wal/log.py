@@ -1,9 +1,9 @@
 """
-The log of one member: records appended to the last segment, and a new segment when that is full.
+A WAL that appends records to segment files.
 
-A save is one write and one sync.  A hard state that only moved its commit index waits in memory until a
-term, a vote, a snapshot or a new segment is written: a member that forgets it learns it again.  The save that
-fills a segment fires once the next one has its name on the disk; a worker filled that one with zeros.
+Each save is one write and one fsync.  If only the commit index changed, the hard state is buffered until a
+term, vote, snapshot or new segment is written, because raft can relearn that index.  A save that fills a
+segment completes once the next, preallocated segment is durably renamed.
 """
 
 from __future__ import annotations
@@ -29,30 +29,28 @@ from twistedetcd.wal.segments import NextSegment, SegmentName, remove_segments
 from twistedetcd.wire import SnapshotRecord, encode_entries, encode_hard_state, encode_snapshot_record
 
 SLOW_SYNC_SECONDS = 1.0
-"""A sync that takes longer is logged as a warning."""
+"""An fsync that takes longer than this is logged as a warning."""
 BUSY_SYNC_SECONDS = 0.005
-"""If syncs take longer on average, the disk is slow or others use it, and the next may take a second:"""
+"""Average fsync latency above which the disk is considered busy: the next fsync may take a second."""
 BUSY_SECONDS = 10.0
-"""for so long no sync runs in the reactor's thread, where it would hold up everything else; less if they are
-quick again."""
+"""How long fsyncs stay off the reactor thread when the disk is busy, unless latency recovers sooner."""
 
 
 _Stored = tuple[int, float, float, float]
-"""How many bytes were written; when that began, when it was done, and when they were on the disk."""
+"""Bytes written, and the times at which the write started, the write ended and the fsync ended."""
 
 
 @implementer(IBoundedWAL, ILogObservatory)
 class SegmentedWAL:
     """
-    A write-ahead log in etcd's format.  Made by `create` and `open`, which block.
+    A write-ahead log in etcd's format.  Construct it with `create` or `open`, which block.
 
-    One writer: wait for each Deferred before the next call; only `close` and `purge` may come at any time.
+    Wait for each Deferred before the next call; only `close` and `purge` may be called at any time.
     """
 
     _log = Logger()
 
     def __init__(self, files: IFiles, directory: str, segments: list[Segment], options: LogOptions) -> None:
-        """Use `create` or `open`."""
         self._files = files
         self._directory = directory
         self._segment_bytes = options.segment_bytes
@@ -65,9 +63,9 @@ class SegmentedWAL:
         self._next = NextSegment(files, directory, options.segment_bytes, options.run_in_worker, self._syncs)
         # Locked, oldest first; the last one is written to, at ``_offset``.
         self._segments = segments
-        # Those before, unlocked, with their sizes.
+        # Older, unlocked segments, with their sizes.
         self._released: list[tuple[SegmentName, int]] = []
-        # Of all segments before the last one, locked or not.
+        # Total size of all segments except the last.
         self._older_bytes = 0
         self._offset = self._crc = self._last_index = 0
         self._metadata = b""
@@ -79,24 +77,19 @@ class SegmentedWAL:
         self._busy = False
         self._closed = False
         self.entry_bytes = 0
-        """Bytes of all entries that were saved since it was opened, and of those that were read then."""
+        """Total size of the entries replayed or saved since the WAL was opened."""
         self.write_seconds, self.sync_seconds = disk_times(), disk_times()
         self.written_bytes = 0
 
     @classmethod
     def create(cls, files: IFiles, directory: str, metadata: bytes, *, options: LogOptions) -> SegmentedWAL:
         """
-        Make a log, ready to save; durable on return.  Until then there is none, even after a crash.
+        Create a WAL atomically and durably, along with ``directory`` if necessary.
 
-        Args:
-            files: The file system.
-            directory: Where; made if it is not there, and must not hold a log.
-            metadata: The member's and the cluster's id, as `twistedetcd.wire.encode_metadata` gives them.
-            options: How to keep it.
+        ``metadata`` holds the member and cluster IDs, encoded by `twistedetcd.wire.encode_metadata`.
 
         Raises:
-            WALError: There is a log already, or other files are in its place.
-            OSError: The disk refused.
+            WALError: The directory already contains a WAL or unrelated files.
         """
         segment, tail = create_log(
             files, directory, metadata, options.segment_bytes, not options.unsafe_no_sync
@@ -117,19 +110,11 @@ class SegmentedWAL:
         options: LogOptions,
     ) -> SegmentedWAL:
         """
-        Lock a log, to go on after a snapshot.  Call `read_all` next; before it, nothing can be saved.
-
-        Args:
-            files: The file system.
-            directory: Where the log is.
-            snapshot_index: The snapshot's index; 0 for none.
-            snapshot_term: Its term.
-            options: How to keep it.
+        Open and lock a WAL for replay from a snapshot (index 0 for none).  Call `read_all` before saving.
 
         Raises:
-            WALSnapshotError: The log begins after the snapshot.
-            WALError: Another process uses the log, there is none, or a segment is missing.
-            OSError: The disk refused.
+            WALSnapshotError: The WAL starts after the snapshot.
+            WALError: The WAL is locked by another process, does not exist, or lacks a segment.
         """
         segments, released = open_log(files, directory, snapshot_index)
         wal = cls(files, directory, segments, options)
@@ -141,11 +126,7 @@ class SegmentedWAL:
         return wal
 
     def read_all(self, applied_index: int = 0) -> Recovered:
-        """
-        See `IBoundedWAL.read_all`.
-
-        What an interrupted write left at the end is cut off, after a copy of its segment was made.
-        """
+        """Replay the WAL.  A torn tail is truncated after its segment has been backed up."""
         assert self._reading is not None, "only once, and only after open"
         self._reading.applied_index = applied_index
         try:
@@ -166,11 +147,10 @@ class SegmentedWAL:
 
     @property
     def size_bytes(self) -> int:
-        """Bytes on the disk, padding and the prepared segment included."""
+        """The WAL's size on disk, including padding and the preallocated segment."""
         return self._older_bytes + max(self._offset, self._segment_bytes) + self._next.size_bytes
 
     def save(self, state: HardState | None, entries: Sequence[Entry]) -> Deferred[None]:
-        """See `IWAL.save`."""
         if self._closed:
             return fail(self._closed_error())
         state_changed = False
@@ -189,7 +169,6 @@ class SegmentedWAL:
     def save_snapshot(
         self, index: int, term: int, conf_state: ConfState, state: HardState | None = None
     ) -> Deferred[None]:
-        """See `IWAL.save_snapshot`."""
         if self._closed:
             return fail(self._closed_error())
         data = encode_snapshot_record(SnapshotRecord(index, term, conf_state))
@@ -200,7 +179,7 @@ class SegmentedWAL:
         return self._write(frames + self._owed_state())
 
     def release_to(self, index: int) -> None:
-        """See `IWAL.release_to`; segments before the one that holds ``index`` are unlocked."""
+        """Unlock the segments before the one that contains ``index``, so that they can be purged."""
         if self._closed:
             raise self._closed_error()
         while len(self._segments) > 1 and self._segments[1].name.first_index <= index:
@@ -209,18 +188,17 @@ class SegmentedWAL:
             file.close()
 
     def cut(self) -> Deferred[None]:
-        """See `IWAL.cut`."""
         if self._closed:
             return fail(self._closed_error())
         self._begin_writing()
         return self._cut(None).addCallbacks(self._done, self._broke)
 
     def purge(self, keep: int) -> Deferred[int]:
-        """See `IWAL.purge`; ``keep`` counts segments, and one that another process has locked ends it."""
+        """Delete released segments until ``keep`` segments remain; stop at one locked by another process."""
         surplus = len(self._released) + len(self._segments) - keep
         if not keep or surplus <= 0 or not self._released:
             return succeed(0)
-        # What may go is known before the worker begins, so whatever happens meanwhile adds nothing to it.
+        # Choose the segments now, so that concurrent releases do not affect the worker.
         names = [name for name, _ in self._released[:surplus]]
         removing = self._run_in_worker(lambda: remove_segments(self._files, self._directory, names))
         return removing.addCallback(self._purged)
@@ -231,12 +209,7 @@ class SegmentedWAL:
         return count
 
     def close(self) -> None:
-        """
-        See `IWAL.close`.  Writes the hard state that still waits; a write under way is finished first.
-
-        Raises:
-            OSError: The disk refused to take that hard state.
-        """
+        """Close the WAL after any write in flight.  Flushing the buffered hard state may raise `OSError`."""
         if self._closed:
             return
         self._closed = True
@@ -256,7 +229,7 @@ class SegmentedWAL:
         return WALClosedError(f"The log in {self._directory} is closed")
 
     def _owed_state(self) -> bytes:
-        """Return the hard state's frame if it still waits to be written, and note that it is."""
+        """Return the frame of the buffered hard state, if any, and mark it as written."""
         if not self._state_owed:
             return b""
         self._state_owed = False
@@ -264,7 +237,7 @@ class SegmentedWAL:
         return frame
 
     def _write(self, frames: bytes) -> Deferred[None]:
-        """Write, sync, and go on to the next segment if this one is full."""
+        """Write and fsync frames, then rotate the segment if it is full."""
         self._begin_writing()
         file, offset = self._segments[-1].file, self._offset
         run_sync = self._where()
@@ -286,7 +259,7 @@ class SegmentedWAL:
         return written.addCallbacks(self._done, self._broke)
 
     def _where(self) -> RunInThread | None:
-        """Return what runs a sync now; ``None`` for the caller's thread."""
+        """Return the thread runner for the next fsync, or ``None`` to fsync in the calling thread."""
         if self._run_sync is None:
             return None
         is_busy = self._seconds() < self._latency.slow_until or self._disk_busy()
@@ -300,7 +273,6 @@ class SegmentedWAL:
             self._next.prepare()
 
     def _store(self, file: IFile, offset: int, data: bytes) -> _Stored:
-        """Write and sync."""
         began = self._seconds()
         file.write(offset, data)
         written = self._seconds()
@@ -310,7 +282,7 @@ class SegmentedWAL:
         return len(data), began, written, self._seconds()
 
     def _stored(self, stored: _Stored) -> None:
-        """Note how long it took."""
+        """Update the write and fsync metrics, and log a slow fsync."""
         length, began, written, synced = stored
         waited = synced - written
         self.written_bytes += length
@@ -333,14 +305,14 @@ class SegmentedWAL:
             self._let_go()
 
     def _broke(self, failure: Failure) -> Failure:
-        # What reached the disk is not known, so nothing may be written after it.
+        # The file's content is unknown after a failed write, so no further write is safe.
         self._closed, self._busy, self._state_owed = True, False, False
         self._next.close()
         self._let_go()
         return failure
 
     def _cut(self, _: None) -> Deferred[None]:
-        """End the full segment and begin the prepared one, once there is one."""
+        """Rotate to the next segment as soon as it is preallocated."""
         if self._closed:
             return succeed(None)
         return self._next.take().addCallback(self._begin)
@@ -354,7 +326,7 @@ class SegmentedWAL:
         self._segments.append(Segment(name, file))
 
         def switch() -> _Stored:
-            full.truncate(full_bytes)  # only zeros go, so it may get lost
+            full.truncate(full_bytes)  # Only padding is removed, so no fsync is needed.
             stored = self._store(file, 0, head)
             path = os.path.join(self._directory, str(name))
             self._files.rename(file.name, path)

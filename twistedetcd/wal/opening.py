@@ -1,4 +1,4 @@
-"""Makes a log, locks the segments of one that is there, and repairs its end.  All of it blocks."""
+"""Blocking functions that create, lock and repair a WAL."""
 
 from __future__ import annotations
 
@@ -31,24 +31,24 @@ _log = Logger()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogOptions:
-    """How a log is kept; may differ from one start to the next."""
+    """WAL settings, which may change between restarts."""
 
     run_in_worker: RunInThread
-    """Runs what fills the next segment, in a thread."""
+    """Runs segment preallocation and deletion in a worker thread."""
     run_sync: RunInThread | None = None
-    """Runs the write and the sync of a save; ``None`` for at once, in the caller's thread."""
+    """Runs each write and fsync in a thread; ``None`` uses the calling thread."""
     disk_busy: Callable[[], bool] = lambda: True
-    """Whether a sync would wait for other writes: if not, it is done at once in spite of ``run_sync``."""
+    """Returns whether other writes would delay an fsync.  If not, ``run_sync`` is bypassed."""
     busy_until: float = -inf
-    """Until when, by ``seconds``, the disk counts as busy in any case: it was found to be slow."""
+    """The time, on the ``seconds`` clock, until which the disk is assumed to be slow."""
     segment_bytes: int = SEGMENT_BYTES
-    """How long a segment gets before the next one is begun."""
+    """The size at which a segment is rotated."""
     applied_bytes: int = 16 * 1024 * 1024
-    """Bytes of the entries that the engine has which a start keeps, for members that lack them."""
+    """Bytes of already applied entries that replay keeps in memory for lagging followers."""
     unsafe_no_sync: bool = False
-    """Write, but never sync while running: what was saved may be lost when the machine stops."""
+    """Skip fsync while running.  A power failure may then lose saved entries."""
     seconds: Callable[[], float] = lambda: 0.0
-    """The time, to notice a slow disk by; called where a save is written."""
+    """The clock that measures disk latency; called in the writing thread."""
 
 
 class Segment(NamedTuple):
@@ -59,23 +59,22 @@ class Segment(NamedTuple):
 
 
 class Tail(NamedTuple):
-    """Where to write on in the last segment, and the running checksum there."""
+    """The append offset in the last segment, and the running checksum at that offset."""
 
     offset: int
     crc: int
 
 
 def exists(files: IFiles, directory: str) -> bool:
-    """Whether there is a log, so that the member was set up before.  One partly created does not count."""
+    """Return whether the directory contains a fully created WAL."""
     return bool(segments_in(files, directory))
 
 
 def make_directory(files: IFiles, path: str) -> None:
     """
-    Make a directory and its parents, for good: a log is lost with the name of a directory above it.
+    Create a directory and its parents durably, since losing any of them would lose the WAL.
 
-    Each name is synced before the next is made.  The last one that is there already is synced too: the
-    process that made it may have ended before it did so.
+    The deepest existing directory is also synced, because its creator may have crashed before syncing it.
     """
     parent = os.path.dirname(os.path.normpath(path)) or "."
     there = files.exists(path)
@@ -86,26 +85,25 @@ def make_directory(files: IFiles, path: str) -> None:
         files.sync_directory(parent)
     except PermissionError:
         if not there:
-            raise  # else it was made by a user with more rights than this process
+            raise  # An existing directory may have been created by a more privileged user.
 
 
 def create_log(
     files: IFiles, directory: str, metadata: bytes, segment_bytes: int, sync: bool
 ) -> tuple[Segment, Tail]:
     """
-    Make a log of one segment.  Its file gets its name last, so a crash on the way leaves no log.
+    Create a WAL with one segment, which is renamed into place last so that a crash leaves no WAL.
 
-    The directory may be there already, and may be the root of a disk or a link to elsewhere.
+    The directory may already exist, and may be a mount point or a symbolic link.
 
     Raises:
-        WALError: There is a log already, or other files are in its place.
-        OSError: The disk refused.
+        WALError: The directory already contains a WAL or unrelated files.
     """
     if exists(files, directory):
         raise WALError(f"There is a log in {directory} already")
     if strangers := [name for name in files.list(directory) if not _may_be_there(name)]:
         raise WALError(f"The log directory {directory} holds another file: {strangers[0]}")
-    abandoned = f"{os.path.normpath(directory)}.tmp"  # where release 0.1.0 began one
+    abandoned = f"{os.path.normpath(directory)}.tmp"  # release 0.1.0 created the WAL here
     if exists(files, abandoned):
         files.remove_directory(abandoned)
     if sync:
@@ -136,7 +134,7 @@ def create_log(
 
 
 def _may_be_there(name: str) -> bool:
-    """Whether a file may be left from an earlier attempt, or is what systems put into the root of a disk."""
+    """Return whether a file is temporary or system-created, and so allowed in a new WAL directory."""
     return name.endswith(".tmp") or name == "lost+found" or name.startswith(".")
 
 
@@ -144,15 +142,14 @@ def open_log(
     files: IFiles, directory: str, index: int
 ) -> tuple[list[Segment], list[tuple[SegmentName, int]]]:
     """
-    Open and lock the segments needed after ``index``, and remove what an earlier run prepared.
+    Open and lock the segments needed to replay from ``index``, and delete temporary files.
 
     Returns:
-        The segments, oldest first; and those before them, with their sizes.
+        The open segments, oldest first, and the names and sizes of older segments.
 
     Raises:
-        WALSnapshotError: The log begins after ``index``.
-        WALError: Another process uses the log, there is none, or a segment is missing.
-        OSError: The disk refused.
+        WALSnapshotError: The WAL starts after ``index``.
+        WALError: The WAL is locked by another process, does not exist, or lacks a segment.
     """
     present = segments_in(files, directory)
     segments: list[Segment] = []
@@ -179,12 +176,11 @@ def recover(
     files: IFiles, directory: str, segments: Sequence[Segment], reading: WALReader, segment_bytes: int
 ) -> tuple[Recovered, Tail]:
     """
-    Read locked segments; cut off a torn end, once, and leave zeros after what is whole.  Durable on return.
+    Replay locked segments, replace a torn tail with zeros, and fsync the result.
 
     Raises:
-        WALCorruptError: A record that was once durable does not read back; nothing was changed.
-        WALSnapshotError: The log does not vouch for the snapshot; nothing was changed.
-        OSError: The disk refused.
+        WALCorruptError: A previously durable record is unreadable.  No file was modified.
+        WALSnapshotError: The snapshot is not recorded and committed.  No file was modified.
     """
     last = segments[-1]
     for name, file in segments:
@@ -201,12 +197,11 @@ def recover(
             copy=copy,
         )
         recovered = recovered._replace(broken_copy=copy)
-    # If only the process ended, what was read may not be on the disk yet; it must be, before anything builds
-    # on it.  And once something is written after it, sectors of a torn end between those of a new record
-    # would look like damage, where zeros look like a write that was not finished.
+    # After a process crash, replayed records may exist only in the page cache, so make them durable.  Also
+    # zero the tail: leftover sectors would make a later torn write look like corruption.
     write_again(last.file, tail.offset, segment_bytes)
     for segment in segments[:-1]:
-        # Its last sync came before the next one was begun, but the files may just have been copied to here.
+        # Older segments were synced at rotation, but may just have been copied here.
         segment.file.sync()
     files.sync_directory(directory)
     make_directory(files, directory)
@@ -214,12 +209,7 @@ def recover(
 
 
 def _cut_torn_end(files: IFiles, directory: str, file: IFile, path: str, offset: int) -> str:
-    """
-    Make a durable copy of a segment, then cut it after its last whole record; the cut is not durable yet.
-
-    Returns:
-        The copy's path.
-    """
+    """Back up a segment durably, truncate it at ``offset`` without fsync, and return the backup's path."""
     copy_path = f"{path}.broken"
     files.remove(copy_path)
     copy = files.open(copy_path, create=True)

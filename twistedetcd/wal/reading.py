@@ -1,4 +1,4 @@
-"""Reads the log from a snapshot on, which the log must vouch for: record it and commit its index."""
+"""WAL replay, starting from a snapshot that the WAL has recorded and committed."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from twistedetcd.wire import (
 )
 
 _ENTRY_TYPES = frozenset(map(int, EntryType))
-_TERM_JUMP_MAX = 1 << 32  # more elections than there ever were; a vote, misread as a term, is above it
+_TERM_JUMP_MAX = 1 << 32  # exceeds any real number of elections; detects a vote misread as a term
 
 
 class WALReader:
-    """Gathers what the records of consecutive segments say, by the rules of replay."""
+    """Rebuilds raft state from the records of consecutive WAL segments."""
 
     def __init__(self, snapshot_index: int, snapshot_term: int) -> None:
         """Entries up to ``snapshot_index`` are skipped; a record of that snapshot must be found."""
@@ -31,7 +31,7 @@ class WALReader:
         self._snapshot_term = snapshot_term
         self._snapshot_seen = False
         self.applied_index = self.applied_bytes = 0
-        """Of the entries that the engine has, up to ``applied_index``, the newest ``applied_bytes`` stay."""
+        """Replay keeps only the newest ``applied_bytes`` of the entries up to ``applied_index``."""
         # The first index of each term, and the term.  (A replaced entry may be older than the snapshot.)
         self._terms = [(snapshot_index, 0)]
         self._last_index = snapshot_index
@@ -47,22 +47,14 @@ class WALReader:
         self.snapshots: list[SnapshotRecord] = []
 
     def take_segment(self, file: IFile, name: str, last: bool) -> RecordScanner:
-        """
-        Take in all records of a segment.
-
-        Returns:
-            The scanner, at its end.
-
-        Raises:
-            WALCorruptError: A record that was once durable does not read back.
-        """
+        """Replay a segment and return its exhausted scanner, or raise `WALCorruptError`."""
         scanner = RecordScanner(file.read, file.size(), self.crc, name, last)
         for kind, data in scanner:
             try:
                 self._take(kind, data)
             except ValueError as error:
                 raise scanner.corrupt(str(error)) from error
-        # A segment gets its name only after its head is durable.
+        # A segment is renamed into place only after its header is durable.
         if scanner.offset == 0:
             raise scanner.corrupt("the segment does not begin with its checksum record")
         if self.metadata is None:
@@ -82,12 +74,7 @@ class WALReader:
             raise scanner.corrupt(f"entry {known} was committed, but nothing after entry {last} is readable")
 
     def finish(self, directory: str) -> Recovered:
-        """
-        Return what was read, after the last segment.
-
-        Raises:
-            WALSnapshotError: The log does not vouch for the snapshot.
-        """
+        """Return the recovered state; raise `WALSnapshotError` if the snapshot is missing or uncommitted."""
         assert self.metadata is not None, "no segment was read"
         index, term = self._snapshot_index, self._snapshot_term
         if not self._snapshot_seen:
@@ -131,8 +118,8 @@ class WALReader:
         elif kind != CRC:
             raise ValueError(f"unknown record type {kind}")
 
-    # The checksum does not cover a record's type.  An entry whose type now says that it is a hard state, or
-    # the reverse, is recognized by values that no member would have saved.
+    # The checksum does not cover the record type.  If corruption turns an entry into a hard state or the
+    # reverse, the checks below detect it by its implausible values.
 
     def _take_state(self, state: HardState, data: bytes) -> None:
         if state.term < self.hard_state.term or encode_hard_state(state) != data:
@@ -163,7 +150,7 @@ class WALReader:
         self._keep(entry)
 
     def _keep(self, entry: Entry) -> None:
-        """Add an entry that may follow the last one."""
+        """Append a validated entry, and trim applied entries if they use too much memory."""
         self._last_index = entry.index
         self.entries.append(entry)
         size = len(entry.data)
@@ -173,7 +160,7 @@ class WALReader:
             self._leave_out()
 
     def _replace_from(self, entry: Entry) -> None:
-        """Drop the entries that a new leader's entry replaces: that at its index, and all after it."""
+        """Drop the entries from ``entry.index`` on, which a new leader has overwritten."""
         entries, index = self.entries, entry.index
         place = index - entries[0].index
         if place >= 0 and entries[place] != entry and entries[place].term == entry.term:
@@ -184,7 +171,7 @@ class WALReader:
             self._changes.pop()
 
     def _leave_out(self) -> None:
-        """Drop the oldest entries that the engine has, but keep their membership changes."""
+        """Drop the oldest applied entries, but keep their membership changes."""
         entries, count = self.entries, 0
         while self._held_bytes > self.applied_bytes and entries[count].index < min(
             self.applied_index + 1, self._last_index
@@ -203,9 +190,9 @@ class WALReader:
 
 def vouched_snapshots(files: IFiles, directory: str) -> set[tuple[int, int]]:
     """
-    Index and term of the snapshots that a log vouches for: recorded, and committed.
+    Return the index and term of each snapshot that the WAL has recorded and committed.
 
-    The whole log is read.  Damage ends the reading without an error: opening the log will refuse it.
+    This scans the whole WAL, and stops silently at corruption, which opening the WAL will report.
     """
     found: list[SnapshotRecord] = []
     commit = 0
@@ -231,13 +218,11 @@ def vouched_snapshots(files: IFiles, directory: str) -> set[tuple[int, int]]:
 
 def verify(files: IFiles, directory: str, snapshot_index: int = 0, snapshot_term: int = 0) -> Recovered:
     """
-    Read the log after a snapshot as a start would, without locking or changing anything.
-
-    A torn end is left out.
+    Replay the WAL from a snapshot without locking or modifying it, ignoring a torn tail.
 
     Raises:
-        WALCorruptError: A record that was once durable does not read back.
-        WALSnapshotError: The log does not vouch for the snapshot.
+        WALCorruptError: A previously durable record is unreadable.
+        WALSnapshotError: The snapshot is not recorded and committed.
         WALError: A segment is missing.
     """
     names = segments_from(segments_in(files, directory), snapshot_index, directory)

@@ -1,5 +1,5 @@
 """
-Records to bytes, in etcd's frames; ``scanner.py`` is the way back.  No I/O.
+Encodes WAL records in etcd's frame format, without I/O.  ``scanner.py`` decodes them.
 
 A frame is an 8-byte little-endian length field, the record, and zeros up to a multiple of 8.  The field has
 the record's length in its low 56 bits, and 0x80 | padding in its top byte if there is padding.  The record is
@@ -21,7 +21,7 @@ CRC: Final = 4
 SNAPSHOT: Final = 5
 
 Shape = tuple[bytes, bytes, bytes]
-# What surrounds the crc and the data of a record with a five-byte crc: by type, then by the data's length.
+# Cached framing for records with a five-byte CRC, by record type and data length.
 _shapes: dict[int, dict[int, Shape]] = {METADATA: {}, ENTRY: {}, STATE: {}, SNAPSHOT: {}}
 _SHAPES_MAX = 4096
 
@@ -29,7 +29,7 @@ TOPS = tuple(bytes((part,)) for part in range(16))
 
 
 def shape(kind: int, crc_length: int, data_length: int) -> Shape:
-    """What surrounds the checksum and the data of a record, by their lengths."""
+    """Return a record's framing: the bytes before the checksum, before the data, and after the data."""
     middle = b"\x1a" + varint(data_length)
     length = 3 + crc_length + len(middle) + data_length
     padding = -length % 8
@@ -38,17 +38,7 @@ def shape(kind: int, crc_length: int, data_length: int) -> Shape:
 
 
 def encode_records(crc: int, kind: int, datas: Iterable[bytes]) -> tuple[bytes, int]:
-    """
-    Frame records of one type, in order.
-
-    Args:
-        crc: The running checksum before them.
-        kind: Their type: METADATA, ENTRY, STATE or SNAPSHOT.
-        datas: Their data.
-
-    Returns:
-        The frames, and the running checksum after them.
-    """
+    """Encode records of one type; return their frames and the updated running checksum."""
     pieces: list[bytes] = []
     add = pieces.extend
     shapes, parts, tops = _shapes[kind], LOW_PARTS, TOPS
@@ -72,15 +62,10 @@ def encode_records(crc: int, kind: int, datas: Iterable[bytes]) -> tuple[bytes, 
 
 def encode_head(crc: int, metadata: bytes, records: Iterable[tuple[int, bytes]]) -> tuple[bytes, int]:
     """
-    Frame the head of a segment: the running checksum, the metadata, then other records.
-
-    Args:
-        crc: The running checksum of all segments before.
-        metadata: The same as in those.
-        records: Types and data.
+    Encode a segment header: the running checksum, the metadata, then the (type, data) ``records``.
 
     Returns:
-        The frames, and the running checksum after them.
+        The frames and the updated running checksum.
     """
     record = bytes((8, CRC, 0x10)) + varint(crc)
     padding = -len(record) % 8

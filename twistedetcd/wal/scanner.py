@@ -1,13 +1,13 @@
 """
-Turns bytes into records, and judges those that do not read.  No I/O: it is handed a function that reads.
+Decodes WAL records, and distinguishes torn writes from corruption.  The caller supplies the I/O.
 
-When the power fails, any 512-byte sector written since the last sync may still hold what it held before:
-zeros, as segments are filled with zeros.  So a record whose length can be read but which is broken is the
-torn end of the log only if one of its sectors is wholly zero; else it was durable once, and is corrupt.
+Segments are zero-filled, so after a power failure any 512-byte sector written since the last fsync may still
+be zero.  An invalid record with a readable length is a torn write only if one of its sectors is all zeros;
+otherwise it is corrupt.
 
-A frame starts at a multiple of 8, so its length field lies in one sector and is whole or zero.  A wrong one
-is never the work of a torn write.  Its padding, the record's own length, or what follows it give it away;
-upstream does not look there, and takes such a record for the end of the log.
+Frames are 8-byte aligned, so a length field never spans sectors and cannot be torn.  A corrupt length is
+detected from its padding, the record header or the following bytes.  etcd lacks these checks and treats such
+a record as the end of the WAL.
 
 Some storage exposes stale bytes instead of zeros after a power failure.  Bytes with neither a plausible
 length field nor a record header are therefore a torn tail too, unless a record follows them.
@@ -26,7 +26,7 @@ from twistedetcd.wal.record import CRC, ENTRY, TOPS, shape
 
 SECTOR_BYTES: Final = 512
 WINDOW_BYTES: Final = 1 << 20
-"""How much is read at a time.  A longer record is read whole, and is never longer than its file."""
+"""The read buffer size.  A longer record is read in one call, bounded by the file size."""
 
 _LENGTH_BYTES = 8
 _LENGTH_MASK = (1 << 56) - 1
@@ -36,7 +36,7 @@ _HEADER_BYTES_MAX = 24
 
 
 class _Header(NamedTuple):
-    """The start of a record; ``length`` is that of the whole record, as this start implies it."""
+    """A parsed record header; ``length`` is the total record length that it implies."""
 
     kind: int
     crc: int
@@ -45,19 +45,11 @@ class _Header(NamedTuple):
 
 
 class _MalformedError(Exception):
-    """A header that no writer wrote."""
+    """The bytes are not a valid record header."""
 
 
 def _parse_header(buffer: bytes, start: int, end: int, length: int) -> _Header | None:
-    """
-    Read the header of a record that has ``length`` bytes by its length field.
-
-    Returns:
-        The header; ``None`` when it does not end before ``end``.
-
-    Raises:
-        _MalformedError: Not the start of a record.
-    """
+    """Parse a record header; return ``None`` if it extends past ``end``, or raise `_MalformedError`."""
     if end - start < 3:
         return None
     kind = buffer[start + 1]
@@ -81,7 +73,7 @@ def _parse_header(buffer: bytes, start: int, end: int, length: int) -> _Header |
 
 
 def _parse_varint(buffer: bytes, position: int, end: int) -> tuple[int, int]:
-    """A number and the position after it; the position is -1 when the number does not end before ``end``."""
+    """Return a varint and the position after it, which is -1 if the varint extends past ``end``."""
     number = shift = 0
     while position < end:
         byte = buffer[position]
@@ -114,12 +106,12 @@ def _starts_frame(head: bytes) -> bool:
 
 class RecordScanner:
     """
-    The records of one segment, in order: iterate once, then ask how it ended.
+    A single-use iterator over the records of a WAL segment.
 
     Attributes:
-        offset: Where the last whole record ended, in bytes; the next one would start there.
-        crc: The running checksum there; ``None`` before any record was read.
-        torn: Whether an unfinished write follows, which a repair may cut off; only in the last segment.
+        offset: The file offset after the last complete record.
+        crc: The running checksum at ``offset``; ``None`` before the first record.
+        torn: Whether a torn write follows and may be truncated; true only in the last segment.
         stale: Whether that tail is unrecognizable.  It could also be records that were overwritten, so the
             caller must check that no entry is known to be missing.
     """
@@ -129,11 +121,11 @@ class RecordScanner:
     ) -> None:
         """
         Args:
-            read: Reads up to so many bytes, from an offset on: `IFile.read`.
-            size: The file's length in bytes.
-            crc: The running checksum before the segment; ``None`` when reading starts here.
-            name: The file's name in errors.
-            last: Whether no segment follows.
+            read: A function like `IFile.read`.
+            size: The file size in bytes.
+            crc: The running checksum before the segment; ``None`` if replay starts here.
+            name: The file name for error messages.
+            last: Whether this is the newest segment.
         """
         self._read = read
         self._size = size
@@ -147,13 +139,7 @@ class RecordScanner:
         self.stale = False
 
     def __iter__(self) -> Iterator[tuple[int, bytes]]:
-        """
-        Type and data of each record.
-
-        Raises:
-            WALCorruptError: A record is damaged, and not by an unfinished write; the text has file and
-                offset.
-        """
+        """Yield each record's type and data; raise `WALCorruptError` for damage other than a torn write."""
         while (length := self._next_length()) is not None:
             frame_bytes = _LENGTH_BYTES + length + -length % 8
             if frame_bytes > self._size - self.offset:
@@ -191,10 +177,7 @@ class RecordScanner:
 
     def _alike(self, size: int) -> Iterator[tuple[int, bytes]]:
         """
-        The next entries for as long as they have ``size`` bytes, as many do that come one after the other.
-
-        Then all but the checksum is known, so the start of each is compared and not read.  What differs in
-        anything is left to `__iter__`.
+        Yield consecutive entries of ``size`` bytes: a fast path that compares headers instead of parsing.
         """
         head, middle, padding = shape(ENTRY, 5, size)
         crc_at, data_at = len(head), len(head) + 5 + len(middle)
@@ -214,11 +197,11 @@ class RecordScanner:
             self.offset += frame_bytes
 
     def corrupt(self, reason: str) -> WALCorruptError:
-        """An error that names the file and the place of the record last yielded."""
+        """Return a corruption error with the file name and the current record's offset."""
         return WALCorruptError(f"{self._name} is corrupt at offset {self.offset}: {reason}")
 
     def _window(self, length: int) -> int:
-        """Have ``length`` bytes from `offset` on in the buffer, if the file has them; returns where."""
+        """Buffer up to ``length`` bytes from `offset`, and return their position in the buffer."""
         at = self.offset - self._start
         if len(self._buffer) - at < length:
             self._start = self.offset
@@ -227,7 +210,7 @@ class RecordScanner:
         return at
 
     def _next_length(self) -> int | None:
-        """The length of the record at `offset`; ``None`` at the end, torn or not."""
+        """Return the length of the record at `offset`, or ``None`` if there are no more records."""
         if self.offset >= self._size:
             return None
         at = self._window(_LENGTH_BYTES)
@@ -237,7 +220,7 @@ class RecordScanner:
             return None
         field = int.from_bytes(field_bytes, "little")
         if field == 0:
-            # The sectors of a write that never arrived are zero to their ends.
+            # A sector that was never written is zero up to its end.
             if any(self._read(self.offset, SECTOR_BYTES - self.offset % SECTOR_BYTES)):
                 self._end_stale("the length field is zero, and what follows it is not")
             return None
@@ -272,7 +255,7 @@ class RecordScanner:
         return False
 
     def _end_early(self, length: int, available: int) -> None:
-        """Handle a record that the file ends in."""
+        """Handle a record that extends past the end of the file."""
         reason = f"a record of {length} bytes does not fit into the file"
         if self._has_header():
             self._check_header(length, available - _LENGTH_BYTES)
@@ -281,7 +264,7 @@ class RecordScanner:
             self._end_stale(reason)  # Random bytes pass for a length field once in 256 times.
 
     def _end_broken(self, length: int, reason: str) -> None:
-        """Handle a record that is complete, but wrong."""
+        """Classify a full-length but invalid record as torn or corrupt."""
         record_offset = self.offset + _LENGTH_BYTES
         start = record_offset - self._start
         if not has_zero_sector(memoryview(self._buffer)[start : start + length], record_offset):
@@ -295,7 +278,7 @@ class RecordScanner:
         self.torn = True
 
     def _check_header(self, length: int, available: int) -> None:
-        """Raise if the record contradicts its length field: no unfinished write leaves that."""
+        """Raise if the record header contradicts its length field, which a torn write cannot cause."""
         record_offset = self.offset + _LENGTH_BYTES
         head = self._read(record_offset, min(available, 2 * SECTOR_BYTES))
         boundary = -record_offset % SECTOR_BYTES
@@ -313,7 +296,7 @@ class RecordScanner:
 
 
 def has_zero_sector(record: bytes | memoryview, offset: int) -> bool:
-    """Whether any sector's part of a record is wholly zero; ``offset`` is the record's place in its file."""
+    """Return whether a record at file position ``offset`` is all zeros within any one sector."""
     start = 0
     while start < len(record):
         end = min(start + SECTOR_BYTES - (offset + start) % SECTOR_BYTES, len(record))

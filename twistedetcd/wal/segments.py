@@ -1,8 +1,8 @@
 """
-Segment files: their names, their zeros, and the next one, made ahead of need.
+Naming, locking and preallocation of WAL segment files.
 
-Segments are filled by writing zeros: a file that was only reserved makes every later sync also record that a
-block is now in use.  And zeros are what tells a torn write from a corrupt record (see ``scanner.py``).
+Segments are filled with zeros, not just reserved, so that later fsyncs need not update block metadata.  The
+zeros also distinguish a torn write from corruption (see ``scanner.py``).
 """
 
 from __future__ import annotations
@@ -21,22 +21,16 @@ from twistedetcd.errors import WALClosedError, WALError, WALSnapshotError
 from twistedetcd.interfaces import IFile, IFiles, RunInThread
 
 SEGMENT_BYTES: Final = 16_000_000
-"""
-When a segment is this long, the next one is begun.
-
-A start reads at least one segment, and writes the last one again.  So segments are a quarter as long as
-upstream's.
-"""
+"""The rotation size: a quarter of etcd's, because startup reads and rewrites the last segment."""
 
 STEP_BYTES: Final = 1 << 20
-"""After so many zeros a new segment is synced: a sync of the current one, for which clients wait, has to wait
-for what the disk was given before."""
+"""Bytes preallocated per fsync, which bounds the delay to fsyncs of the active segment."""
 _ZEROS = bytes(1 << 20)
 _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 
 
 class SegmentName(NamedTuple):
-    """``first_index`` is that of the first entry that may be in the segment."""
+    """A segment's file name: its sequence number and the first entry index that it may contain."""
 
     sequence: int
     first_index: int
@@ -46,26 +40,25 @@ class SegmentName(NamedTuple):
 
 
 def parse_name(name: str) -> SegmentName | None:
-    """The segment of that name; ``None`` when it is another file."""
+    """Parse a segment's file name; return ``None`` for any other name."""
     match = _NAME.fullmatch(name)
     return SegmentName(int(match[1], 16), int(match[2], 16)) if match else None
 
 
 def segments_in(files: IFiles, directory: str) -> list[SegmentName]:
-    """The segments in a directory, oldest first."""
+    """List the segments in a directory, oldest first."""
     return sorted(filter(None, map(parse_name, files.list(directory))))
 
 
 def segments_from(names: Iterable[SegmentName], index: int, directory: str) -> list[SegmentName]:
     """
-    The segments to read for the entries after ``index``, oldest first.
+    Return the segments needed to replay the entries after ``index``, oldest first.
 
-    A segment may begin before the one before it: a new leader's entries replace those that an old one had
-    appended.
+    First indexes need not ascend, because a new leader may overwrite entries.
 
     Raises:
-        WALSnapshotError: The log begins after ``index``.
-        WALError: There is none, or a segment is missing.
+        WALSnapshotError: The WAL starts after ``index``.
+        WALError: The WAL does not exist, or lacks a segment.
     """
     ordered = sorted(names)
     if not ordered:
@@ -84,12 +77,9 @@ def segments_from(names: Iterable[SegmentName], index: int, directory: str) -> l
 
 def remove_segments(files: IFiles, directory: str, names: Iterable[SegmentName]) -> int:
     """
-    Remove segments, the oldest first, up to one that another process has locked.
+    Delete segments in order, stopping at one locked by another process; return the number deleted.
 
-    Nothing needs them to be gone, so nothing is synced: a crash may bring some of them back.
-
-    Returns:
-        How many are gone.
+    The directory is not synced, since it is harmless if a crash restores them.
     """
     count = 0
     for name in names:
@@ -108,12 +98,7 @@ def remove_segments(files: IFiles, directory: str, names: Iterable[SegmentName])
 
 
 def lock_segment(file: IFile) -> None:
-    """
-    Lock a segment until it is closed.
-
-    Raises:
-        WALError: Another process has locked it.
-    """
+    """Lock a segment until it is closed; raise `WALError` if another process holds the lock."""
     try:
         file.lock()
     except BlockingIOError as error:
@@ -130,13 +115,10 @@ def write_zeros(file: IFile, start: int, end: int, stopped: Callable[[], bool] =
 
 def write_again(file: IFile, offset: int, segment_bytes: int) -> None:
     """
-    Write all of a segment anew: what it has up to ``offset``, then zeros up to ``segment_bytes``.
+    Rewrite a segment up to ``offset``, zero the rest, trim any padding beyond ``segment_bytes``, and fsync.
 
-    One that an older version has made longer is cut to that.
-
-    After a sync that failed, Linux takes pages that never reached the disk for clean: they read back, and the
-    next sync succeeds without them.  (The kernel's documentation of its file systems, "Handling errors during
-    writeback".)  So what was read is durable only once it was written again, and that was synced.
+    After a failed fsync, Linux marks unwritten pages clean: they remain readable, but later fsyncs skip them
+    (kernel documentation, "Handling errors during writeback").  Only rewriting makes them durable.
     """
     position = 0
     while position < offset:
@@ -149,18 +131,13 @@ def write_again(file: IFile, offset: int, segment_bytes: int) -> None:
 
 
 class NextSegment:
-    """
-    The segment after the current one, still under a temporary name: a worker locks, fills and syncs it.
-
-    `prepare`, then `take`, then `prepare` the one after it; one at a time.
-    """
+    """Preallocates the next WAL segment in a worker thread.  Call `prepare` and `take` alternately."""
 
     _log = Logger()
 
     def __init__(
         self, files: IFiles, directory: str, segment_bytes: int, run_in_worker: RunInThread, sync: bool
     ) -> None:
-        """``sync`` is false when nothing is ever synced."""
         self._files = files
         self._directory = directory
         self._segment_bytes = segment_bytes
@@ -169,18 +146,18 @@ class NextSegment:
         self._count = 0
         self._result: IFile | Failure | None = None
         self._waiter: Deferred[IFile] | None = None
-        # Read by the worker between two pieces.
+        # The worker checks this between writes.
         self._closed = False
         self.idle = True
         """Whether `prepare` should be called."""
 
     @property
     def size_bytes(self) -> int:
-        """Bytes on the disk once it is prepared."""
+        """The disk space that the preallocated segment will occupy."""
         return 0 if self.idle or isinstance(self._result, Failure) else self._segment_bytes
 
     def prepare(self) -> None:
-        """Begin to make the next segment.  `take` reports a failure."""
+        """Start preallocating a segment.  `take` reports any failure."""
         assert self.idle, "one at a time"
         self.idle = False
         path = os.path.join(self._directory, f"{self._count % 2}.tmp")
@@ -190,11 +167,11 @@ class NextSegment:
 
     def take(self) -> Deferred[IFile]:
         """
-        Hand over the prepared segment; its ``name`` is the temporary path.
+        Return the preallocated segment, locked and under its temporary name, when it is ready.
 
         Raises:
-            WALClosedError: Closed before it was ready.
-            OSError: It could not be made.
+            WALClosedError: The WAL was closed first.
+            OSError: Preallocation failed.
         """
         assert self._waiter is None, "one taker at a time"
         result, self._result = self._result, None
@@ -207,7 +184,7 @@ class NextSegment:
         return succeed(result)
 
     def close(self) -> None:
-        """Stop preparing.  The temporary file stays; the next opening removes it."""
+        """Stop preallocating.  The temporary file is deleted when the WAL is next opened."""
         self._closed = True
         result, self._result = self._result, None
         if isinstance(result, Failure) or result is None:
@@ -216,7 +193,7 @@ class NextSegment:
             result.close()
 
     def _make(self, path: str) -> IFile:
-        """Make a file of zeros; runs in the worker."""
+        """Create and lock a zero-filled file.  Runs in the worker thread."""
         self._files.remove(path)
         file = self._files.open(path, create=True)
         try:

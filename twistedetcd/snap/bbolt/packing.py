@@ -1,8 +1,8 @@
 """
-Decides which records go into which page: trees are filled from the left, and full pages handed out.
+Bulk-loads sorted records into B+ tree pages, from left to right.
 
-What bbolt demands of a file that it is to write to later: a branch has two children at least, and a child's
-key in its branch is the first key of that child.
+To modify the file later, bbolt requires that each branch has at least two children, and that each branch key
+equals the first key of its child.
 """
 
 from __future__ import annotations
@@ -22,20 +22,12 @@ from twistedetcd.snap.bbolt.pages import (
     leaf_content,
 )
 
-INLINE_BYTES_MAX: Final = PAGE_BYTES // 4  # as bbolt does it
+INLINE_BYTES_MAX: Final = PAGE_BYTES // 4  # bbolt's threshold
 CHILDREN_MIN: Final = 2
 
 
 class Leaf(NamedTuple):
-    """
-    A leaf, and where it goes.
-
-    Attributes:
-        number: Its first page.
-        size_bytes: Its length without the zeros at its end.
-        elements: Its keys and values.
-        flags: Of each element.
-    """
+    """A leaf page with its page number, unpadded size, key-value pairs and element flags."""
 
     number: int
     size_bytes: int
@@ -43,7 +35,7 @@ class Leaf(NamedTuple):
     flags: int
 
     def encode(self) -> bytes:
-        """All its pages."""
+        """Encode the leaf, padded to whole pages."""
         pages = _pages(self.size_bytes)
         return leaf_content(self.number, self.elements, self.flags, pages - 1).ljust(
             pages * PAGE_BYTES, b"\0"
@@ -51,21 +43,14 @@ class Leaf(NamedTuple):
 
 
 class Branch(NamedTuple):
-    """
-    A branch, and where it goes.
-
-    Attributes:
-        number: Its first page.
-        size_bytes: Its length without the zeros at its end.
-        elements: The first key and the page of each child.
-    """
+    """A branch page with its page number, unpadded size, and each child's first key and page number."""
 
     number: int
     size_bytes: int
     elements: list[tuple[bytes, int]]
 
     def encode(self) -> bytes:
-        """All its pages."""
+        """Encode the branch, padded to whole pages."""
         pages = _pages(self.size_bytes)
         content = branch_content(self.number, self.elements, pages - 1)
         return content.ljust(pages * PAGE_BYTES, b"\0")
@@ -76,30 +61,17 @@ Page: TypeAlias = Leaf | Branch
 
 class Packing:
     """
-    Hands out the pages of one file in the order of their numbers.
-
-    Holds a few leaves, and for each level of the tree one branch.
-
-    Args:
-        first: The first page's number.
+    Generates a file's pages in order, buffering only a few leaves and one branch per tree level.
 
     Attributes:
-        next: The number that the next page gets.
+        next: The next unassigned page number, initially ``first``.
     """
 
     def __init__(self, first: int) -> None:
         self.next = first
 
     def bucket(self, pairs: Iterable[Pair]) -> Generator[Page, None, bytes]:
-        """
-        The pages of a bucket without buckets in it.
-
-        Args:
-            pairs: Its keys and values, ascending.
-
-        Returns:
-            The value that stands for it in the bucket that holds it.
-        """
+        """Yield the pages for a bucket's sorted pairs; return the value to store in its parent bucket."""
         leaves = _leaves(pairs)
         first = next(leaves, [])
         second = next(leaves, None)
@@ -110,12 +82,7 @@ class Packing:
         return BUCKET.pack(root, 0)
 
     def root(self, buckets: Iterable[Pair]) -> Generator[Page, None, int]:
-        """
-        The pages of the bucket that holds the buckets; returns the number of its root.
-
-        Args:
-            buckets: The name of each, ascending, and the value that stands for it.
-        """
+        """Yield the root bucket's pages, given sorted (name, value) pairs; return its root page number."""
         return (yield from self._tree(_leaves(buckets), BUCKET_FLAG))
 
     def _tree(self, leaves: Iterable[list[Pair]], flags: int) -> Generator[Page, None, int]:
@@ -135,7 +102,7 @@ class Packing:
         return levels[height].children[0][1]
 
     def _grow(self, levels: list[_Level], height: int, key: bytes, number: int) -> Iterator[Page]:
-        """Add a finished page to the branch above, which may thereby be finished, too."""
+        """Add a completed page to its parent branch, and yield any branches that this completes."""
         while True:
             if height == len(levels):
                 levels.append(_Level())
@@ -159,10 +126,9 @@ class Packing:
 
 class _Level:
     """
-    The branch that is being filled at one height.
+    The branch being filled at one tree level.  It is emitted once there are enough children for another.
 
-    It is done only when there is enough for another one.  ``_full`` is how many children fit into it, once
-    that is known; seven at least, for an engine's keys have 500 bytes at most.
+    ``_full`` is the number of children that fit, or 0 if unknown.  With keys of up to 500 bytes, seven fit.
     """
 
     def __init__(self) -> None:
@@ -171,7 +137,7 @@ class _Level:
         self._full = 0
 
     def add(self, key: bytes, number: int) -> list[tuple[bytes, int]] | None:
-        """Add a child; returns the children of a branch that is done by that."""
+        """Add a child.  If this completes a branch, return that branch's children."""
         children = self.children
         self._bytes += ELEMENT_BYTES + len(key)
         if not self._full and self._bytes > PAGE_BYTES:
@@ -185,18 +151,14 @@ class _Level:
         return done
 
     def rest(self) -> list[list[tuple[bytes, int]]]:
-        """Return the children of the last branches, one or two, as no more come."""
+        """Return the remaining children, split into one or two final branches."""
         if not self._full:
             return [self.children]
         return [self.children[:-CHILDREN_MIN], self.children[-CHILDREN_MIN:]]
 
 
 def _leaves(pairs: Iterable[Pair]) -> Iterator[list[Pair]]:
-    """
-    Cut records into leaves.
-
-    A record larger than a page has a leaf to itself: values are never cut.
-    """
+    """Group records into leaves.  A record larger than a page gets its own leaf."""
     leaf: list[Pair] = []
     size = HEADER_BYTES
     for pair in pairs:

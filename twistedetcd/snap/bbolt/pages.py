@@ -1,10 +1,9 @@
 """
-The bytes of bbolt's pages, version 2 of the format: little-endian, as on every machine we meet.
+The page layout of bbolt format version 2, little-endian.
 
-A file is an array of pages of one size.  A *logical page* has one header and may run on over the pages that
-follow (its *overflow*).  Two *metas* come first; the rest are *leaves*, with keys and values, and *branches*,
-with the first key and the number of each child.  A *bucket* is a tree of them, or, if it is small, a leaf
-without a page of its own, inside the value that stands for the bucket (*inline*).
+A file is an array of equal-sized pages.  A *logical page* has one header and may extend into *overflow*
+pages.  Two *meta* pages come first.  *Leaves* hold keys and values; *branches* hold each child's first key
+and page number.  A *bucket* is a tree of pages or, if small, a leaf stored *inline* in its parent's value.
 """
 
 from __future__ import annotations
@@ -14,39 +13,36 @@ from itertools import chain
 from struct import Struct, pack
 from typing import Final, NamedTuple
 
-PAGE_BYTES: Final = 4096  # of the images that we make
+PAGE_BYTES: Final = 4096  # page size of written snapshots
 BRANCH: Final = 0x01
 LEAF: Final = 0x02
 META: Final = 0x04
 
 PAGE_HEADER: Final = Struct("<QHHI")  # number, flags, count of elements, overflow
 HEADER_BYTES: Final = 16
-ELEMENT_BYTES: Final = (
-    16  # a header of each; of a leaf's: flags, position, key's size, value's size, each u32
-)
-BUCKET_FLAG: Final = 1  # of a leaf's element: the value is a bucket
+ELEMENT_BYTES: Final = 16  # element header; in a leaf: flags, position, key size and value size, each u32
+BUCKET_FLAG: Final = 1  # marks a leaf element whose value is a bucket
 
 BUCKET: Final = Struct("<QQ")  # root page, or 0 if the bucket is inline; a counter, which etcd does not use
 
-_META: Final = Struct("<IIIIQQQQQ")  # then a checksum of it
+_META: Final = Struct("<IIIIQQQQQ")  # followed by its checksum
 _CHECKSUM: Final = Struct("<Q")
 META_BYTES: Final = HEADER_BYTES + _META.size + _CHECKSUM.size
 _MAGIC: Final = 0xED0CDAED
 _VERSION: Final = 2
-_NO_FREELIST: Final = 2**64 - 1  # as etcd on Linux: what no tree reaches is free
+_NO_FREELIST: Final = 2**64 - 1  # as in etcd on Linux: unreachable pages are free
 
 Pair = tuple[bytes, bytes]
 
 
 class Meta(NamedTuple):
     """
-    The root of the file: where its bucket of buckets is, and how many pages there are.
+    The content of a bbolt meta page.
 
     Attributes:
-        page_bytes: The size of a page.
-        root: The page of the bucket that holds the buckets.
-        pages: How many there are.  bbolt calls it the high-water mark.
-        transaction: The newer of two metas has the higher one.
+        root: The page number of the root bucket.
+        pages: The number of pages in the file (bbolt's high-water mark).
+        transaction: The transaction ID, which is higher in the newer meta page.
     """
 
     page_bytes: int
@@ -56,7 +52,7 @@ class Meta(NamedTuple):
 
 
 def encode_meta(number: int, meta: Meta) -> bytes:
-    """A whole page of a meta; ``number`` is 0 or 1."""
+    """Encode meta page 0 or 1."""
     fields = (meta.root, 0, _NO_FREELIST, meta.pages, meta.transaction)
     body = _META.pack(_MAGIC, _VERSION, meta.page_bytes, 0, *fields)
     page = PAGE_HEADER.pack(number, META, 0, 0) + body + _CHECKSUM.pack(fnv1a(body))
@@ -64,12 +60,7 @@ def encode_meta(number: int, meta: Meta) -> bytes:
 
 
 def decode_meta(data: bytes) -> Meta:
-    """
-    Read a meta from the first bytes of its page.
-
-    Raises:
-        ValueError: It is none; the text completes "its meta ...".
-    """
+    """Decode a meta page, or raise `ValueError` with a phrase such as "does not match its checksum"."""
     if len(data) < META_BYTES:
         raise ValueError("is cut short")
     body = data[HEADER_BYTES : HEADER_BYTES + _META.size]
@@ -84,7 +75,7 @@ def decode_meta(data: bytes) -> Meta:
 
 
 def fnv1a(data: bytes) -> int:
-    """The 64-bit FNV-1a checksum."""
+    """Return the 64-bit FNV-1a checksum."""
     value = 0xCBF29CE484222325
     for byte in data:
         value = (value ^ byte) * 0x100000001B3 & 0xFFFFFFFFFFFFFFFF
@@ -92,17 +83,9 @@ def fnv1a(data: bytes) -> int:
 
 
 def leaf_content(number: int, pairs: Sequence[Pair], flags: int = 0, overflow: int = 0) -> bytes:
-    """
-    A leaf without the zeros at its end.
-
-    Args:
-        number: Its page; 0 for one that is inline.
-        pairs: Its keys and values, ascending.
-        flags: Of every element.
-        overflow: Pages that it needs beyond the first.
-    """
+    """Encode sorted pairs as an unpadded leaf page.  ``number`` is 0 for an inline bucket."""
     fields: list[int] = []
-    position = ELEMENT_BYTES * len(pairs)  # of the key, as seen from its element's header
+    position = ELEMENT_BYTES * len(pairs)  # key offset, relative to its element header
     for key, value in pairs:
         fields += (flags, position, len(key), len(value))
         position += len(key) + len(value) - ELEMENT_BYTES
@@ -111,14 +94,7 @@ def leaf_content(number: int, pairs: Sequence[Pair], flags: int = 0, overflow: i
 
 
 def branch_content(number: int, children: Sequence[tuple[bytes, int]], overflow: int = 0) -> bytes:
-    """
-    A branch without the zeros at its end.
-
-    Args:
-        number: Its page.
-        children: The first key and the page of each child, ascending.
-        overflow: Pages that it needs beyond the first.
-    """
+    """Encode sorted (first key, page number) pairs as an unpadded branch page."""
     fields: list[int] = []
     position = ELEMENT_BYTES * len(children)
     for key, child in children:

@@ -1,4 +1,4 @@
-"""Reads an image from a file that may be damaged or forged: metas, buckets, and what is in them."""
+"""Reads a database snapshot from an untrusted bbolt file."""
 
 from __future__ import annotations
 
@@ -11,27 +11,21 @@ from twistedetcd.schema import CONSISTENT_INDEX, IMAGE_BUCKETS, META
 from twistedetcd.snap.bbolt.pages import BUCKET, BUCKET_FLAG, META_BYTES, Meta, Pair, decode_meta
 from twistedetcd.snap.bbolt.trees import Trees
 
-PAGE_SIZES: Final = tuple(512 << shift for shift in range(8))  # bbolt takes the operating system's
+PAGE_SIZES: Final = tuple(512 << shift for shift in range(8))  # bbolt uses the system page size
 BUCKETS_MAX: Final = 64
 
 
 class ImageFile:
     """
-    A store as a bbolt file.  What follows its last page, such as a digest, is not looked at.
-
-    Args:
-        file: The file; it must not change.
+    A reader for a bbolt file, which must not change while open.  Trailing data, such as a digest, is ignored.
 
     Attributes:
-        size_bytes: The image's length; the file may be longer.
-        page_bytes: The size of a page.
-        buckets: The names of the buckets, ascending.
-        consistent_index: Index of the last log entry that is in it; 0 if it does not say.
+        size_bytes: The size of the database, excluding trailing data.
+        buckets: The sorted bucket names.
+        consistent_index: The index of the last applied raft entry; 0 if not recorded.
 
     Raises:
-        SnapshotImageError: It is no image, is cut short, is damaged as far as that has been looked at, or
-            lacks a bucket that etcd's have.
-        OSError: The disk refused.
+        SnapshotImageError: The file is truncated, has invalid metadata, or lacks one of etcd's buckets.
     """
 
     def __init__(self, file: IFile) -> None:
@@ -54,13 +48,7 @@ class ImageFile:
         self.consistent_index = self._consistent_index()
 
     def pairs(self, bucket: bytes) -> Iterator[Pair]:
-        """
-        The keys and values of one of `buckets`, ascending, in bounded memory.
-
-        Raises:
-            SnapshotImageError: It is damaged; some pairs may have come before.
-            OSError: The disk refused.
-        """
+        """Stream a bucket's pairs in key order; raise `SnapshotImageError` on reaching corruption."""
         value = self._buckets[bucket]
         where = f"in the bucket {bucket.decode(errors='backslashreplace')}"
         if len(value) < BUCKET.size:
@@ -69,19 +57,13 @@ class ImageFile:
         return self._trees.pairs(root, 0) if root else self._trees.inline(where, value[BUCKET.size :])
 
     def check(self) -> None:
-        """
-        Read all of it.
-
-        Raises:
-            SnapshotImageError: It is damaged.
-            OSError: The disk refused.
-        """
+        """Read every record, and raise `SnapshotImageError` if the file is corrupt."""
         for bucket in self.buckets:
             for _ in self.pairs(bucket):
                 pass
 
     def _newest_meta(self) -> Meta:
-        """Return the newer meta.  The second is looked for at all page sizes, as the first may be broken."""
+        """Return the newest valid meta page.  Try every page size, since the first page may be corrupt."""
         found: list[Meta] = []
         reason = ""
         for place in (0, *PAGE_SIZES):

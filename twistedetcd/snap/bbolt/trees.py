@@ -1,10 +1,9 @@
 """
-Reads the trees of a file that may be damaged or forged, in bounded memory.
+Traverses the B+ trees of an untrusted bbolt file in bounded memory.
 
-Pages have no checksum.  What stands for it are the rules that all writers of bbolt keep: every page knows its
-number, the elements of a page lie one behind the other without a gap, the leaves of a tree are at one depth,
-and keys ascend, within the bounds that the branches above them say.  So no walk meets a page twice, and the
-length of the file bounds the work.
+Pages have no checksum, so the reader checks bbolt's invariants: each page stores its own number, elements are
+contiguous, all leaves have the same depth, and keys ascend within their parent's bounds.  No page is
+therefore visited twice, and the file size bounds the work.
 """
 
 from __future__ import annotations
@@ -20,28 +19,26 @@ from twistedetcd.snap.bbolt.pages import BRANCH, ELEMENT_BYTES, HEADER_BYTES, LE
 DEPTH_MAX: Final = 32
 BRANCH_BYTES_MAX: Final = 1024 * 1024
 LEAF_BYTES_WHOLE_MAX: Final = 2 * 1024 * 1024  # a longer leaf is read record by record
-KEY_BYTES_MAX: Final = 500  # as `IBackend` takes them
+KEY_BYTES_MAX: Final = 500  # the limit of `IBackend`
 VALUE_BYTES_MAX: Final = 256 * 1024 * 1024
-_FIRST: Final = 2  # page, after the metas
+_FIRST: Final = 2  # the first page after the meta pages
 
 
 class _Bytes(Protocol):
-    """What a page's content is cut from."""
+    """Page content that supports slicing."""
 
     def __getitem__(self, part: slice, /) -> bytes: ...
 
 
 class _Page(NamedTuple):
     """
-    A logical page.
+    A parsed leaf or branch, including its overflow pages.
 
     Attributes:
-        where: What to call it in an error.
-        flags: `LEAF` or `BRANCH`.
-        elements: How many it has.
-        fields: Their headers, four numbers each.
-        size_bytes: Its length, header and zeros included.
-        content: All of it.
+        where: The page's location, for error messages.
+        elements: The number of elements.
+        fields: The element headers, four integers each.
+        size_bytes: The size, including header and padding.
     """
 
     where: str
@@ -53,7 +50,7 @@ class _Page(NamedTuple):
 
 
 class _Child(NamedTuple):
-    """A page as the branch above describes it: its keys are from ``low`` on and, if given, below ``high``."""
+    """A reference to a child page whose keys must lie in [``low``, ``high``); ``None`` is unbounded."""
 
     number: int
     low: bytes = b""
@@ -62,13 +59,9 @@ class _Child(NamedTuple):
 
 class Trees:
     """
-    The trees of a file.
+    Reads B+ trees from a file that is at least as long as ``meta`` declares.
 
-    Memory: `DEPTH_MAX` branches, and `LEAF_BYTES_WHOLE_MAX` or the largest value.
-
-    Args:
-        file: The file; at least as long as the meta says.
-        meta: How long that is, and in which pages.
+    Memory use is bounded by `DEPTH_MAX` branches plus `LEAF_BYTES_WHOLE_MAX` or the largest value.
     """
 
     def __init__(self, file: IFile, meta: Meta) -> None:
@@ -78,15 +71,10 @@ class Trees:
 
     def pairs(self, root: int, flag: int) -> Iterator[Pair]:
         """
-        The keys and values of a tree, ascending.
-
-        Args:
-            root: Its page.
-            flag: That of every element.
+        Yield the pairs of the tree at page ``root`` in key order.  Every element's flags must equal ``flag``.
 
         Raises:
-            SnapshotImageError: It is damaged, or beyond a limit of this module; pairs may have come before.
-            OSError: The disk refused.
+            SnapshotImageError: Iteration reached corrupt data or exceeded a limit.
         """
         path: list[Iterator[_Child]] = [iter([_Child(root)])]
         depth = 0  # of the leaves
@@ -109,16 +97,7 @@ class Trees:
             yield from self._elements(page, child, flag)
 
     def inline(self, where: str, content: bytes) -> Iterator[Pair]:
-        """
-        The keys and values of a bucket that has no page.
-
-        Args:
-            where: What to call it in an error.
-            content: The leaf that stands in place of a page.
-
-        Raises:
-            SnapshotImageError: As for `pairs`.
-        """
+        """Iterate over an inline bucket's pairs.  ``where`` names the bucket in a `SnapshotImageError`."""
         if len(content) < HEADER_BYTES:
             raise self.damaged(where, "its leaf is cut short")
         _, flags, elements, _ = PAGE_HEADER.unpack_from(content)
@@ -131,7 +110,7 @@ class Trees:
         return self._elements(page, _Child(0), 0)
 
     def _elements(self, page: _Page, bounds: _Child, flag: int) -> Iterator[Pair]:
-        """The keys and values of a leaf."""
+        """Validate a leaf and yield its keys and values."""
         flags, positions, key_sizes, value_sizes = (page.fields[at::4] for at in range(4))
         if {*flags} - {flag}:
             raise self.damaged(page.where, "what should be a value is a bucket, or the other way round")
@@ -152,7 +131,7 @@ class Trees:
             raise self._out_of_order(page, previous)
 
     def _children(self, page: _Page, bounds: _Child) -> Iterator[_Child]:
-        """The children of a branch."""
+        """Validate a branch and yield its children with their key bounds."""
         positions, key_sizes, numbers, numbers_high = (page.fields[at::4] for at in range(4))
         start = self._first_key(page, positions, key_sizes, key_sizes, bounds)
         child: _Child | None = None
@@ -175,7 +154,7 @@ class Trees:
         key_sizes: Sequence[int],
         bounds: _Child,
     ) -> int:
-        """Check where a page's elements are, and its first key; returns the place of that."""
+        """Validate a page's element layout and first key, and return that key's offset."""
         start = HEADER_BYTES + ELEMENT_BYTES * page.elements
         expected = start - HEADER_BYTES
         for position, size in zip(positions, sizes, strict=True):
@@ -228,7 +207,7 @@ class Trees:
         return _Page(where, flags, elements, fields, size, content)
 
     def read(self, where: str, offset: int, length: int) -> bytes:
-        """Bytes that are there, if the file is as long as it was."""
+        """Read exactly ``length`` bytes; raise `SnapshotImageError` if the file is truncated."""
         data = self._file.read(offset, length)
         if len(data) != length:
             raise self.damaged(where, "the file ends in it")
@@ -240,12 +219,12 @@ class Trees:
         return self.damaged(page.where, f"the key {key.hex()} is out of order")
 
     def damaged(self, where: str, reason: str) -> SnapshotImageError:
-        """Return the error to raise for a damaged image."""
+        """Return the error to raise for a corrupt snapshot."""
         return SnapshotImageError(f"the image {self._file.name} is damaged {where}: {reason}")
 
 
 class _Pieces:
-    """The content of a page that is too long to be read whole."""
+    """Reads slices of an oversized page on demand."""
 
     def __init__(self, trees: Trees, where: str, offset: int) -> None:
         self._trees = trees

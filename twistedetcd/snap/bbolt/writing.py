@@ -1,8 +1,8 @@
 """
-An image of a store, made from a view of any engine.
+Serializes a read transaction of any backend as a bbolt file.
 
-The metas come first and say how long the image is and where its root is, so the view is gone through twice:
-once to see which record will be in which page, and once for the bytes.  Nothing is kept in between.
+The meta pages come first but contain the file size and root page, so there are two passes: one computes the
+layout, and the other encodes the pages.  No records are buffered between them.
 """
 
 from __future__ import annotations
@@ -15,21 +15,18 @@ from twistedetcd.schema import IMAGE_BUCKETS, INSTALLING, META
 from twistedetcd.snap.bbolt.packing import Packing, Page
 from twistedetcd.snap.bbolt.pages import PAGE_BYTES, Meta, Pair, encode_meta
 
-SLICE_RECORDS: Final = 2000  # looked at in one slice
-SLICE_BYTES: Final = 256 * 1024  # likewise
+SLICE_RECORDS: Final = 2000  # records per slice of work
+SLICE_BYTES: Final = 256 * 1024
 CHUNK_BYTES: Final = 64 * 1024
-_FIRST: Final = 2  # page, after the metas
+_FIRST: Final = 2  # the first page after the meta pages
 
 
 class Image:
     """
-    A store as a bbolt file; made by `measure`.
+    A streamable database snapshot of ``size_bytes`` bytes, created by `measure`.
 
-    It has all buckets of the view and those that etcd expects.  Reading it reads the view, in that one's
-    thread; the view must stay as it is.
-
-    Attributes:
-        size_bytes: How long it is.
+    It contains the view's buckets and those that etcd requires.  Read it in the view's thread, and do not
+    renew or close the view meanwhile.
     """
 
     def __init__(self, view: IReadTransaction, changes: Batch, pages: int, root: int) -> None:
@@ -40,11 +37,7 @@ class Image:
         self.size_bytes = pages * PAGE_BYTES
 
     def chunks(self, chunk_bytes: int = CHUNK_BYTES) -> Iterator[bytes]:
-        """
-        All its bytes, in pieces of ``chunk_bytes`` and a smaller last one.
-
-        To make one takes the time of a slice of work.  May be called again, and gives the same.
-        """
+        """Yield the file from its start in chunks of up to ``chunk_bytes``, each one slice of work."""
         # A commit writes one meta and leaves the other as it was; the newer one has the higher transaction.
         buffer = bytearray()
         for number, transaction in ((0, 2), (1, 1)):
@@ -62,14 +55,9 @@ class Image:
 
 def measure(view: IReadTransaction, changes: Batch | None = None) -> Work[Image]:
     """
-    See how long the image of a store will be.
+    Compute the layout of a database snapshot of ``view`` with ``changes`` applied, and return the snapshot.
 
-    Args:
-        view: The store; not one that is half replaced, see `twistedetcd.snap.install`.
-        changes: Changes to the view that the image includes.
-
-    Returns:
-        The image.
+    The view must not contain a partially installed snapshot (see `twistedetcd.snap.install`).
     """
     assert view.get(META, INSTALLING) is None, "half a store has no image"
     changed = {} if changes is None else changes
@@ -86,7 +74,7 @@ def measure(view: IReadTransaction, changes: Batch | None = None) -> Work[Image]
 
 
 def _pages(view: IReadTransaction, changes: Batch, packing: Packing) -> Iterator[Page]:
-    """All pages after the metas; the last one is the root."""
+    """Yield all pages except the meta pages, ending with the root."""
     buckets: list[Pair] = []
     for name in sorted({*IMAGE_BUCKETS, *view.buckets(), *changes}):
         pairs = _changed(view.range(name, b"", None), changes.get(name, {}))
@@ -95,7 +83,7 @@ def _pages(view: IReadTransaction, changes: Batch, packing: Packing) -> Iterator
 
 
 def _changed(pairs: Iterator[Pair], changes: Mapping[bytes, bytes | None]) -> Iterator[Pair]:
-    """A bucket's records with some put or, by ``None``, deleted."""
+    """Merge ``changes`` into a bucket's sorted pairs; ``None`` deletes a key."""
     waiting = sorted(changes.items(), reverse=True)
     for key, value in pairs:
         while waiting and waiting[-1][0] < key:
