@@ -17,6 +17,7 @@ from typing import Any
 from benchmarks import messages, report
 from benchmarks.clients import ClientResult
 from benchmarks.engines import EngineResult
+from benchmarks.inbox import CallError, ServerFaultError
 from benchmarks.large import LargeResult
 from benchmarks.machine import facts
 from benchmarks.measure import Result
@@ -44,7 +45,6 @@ from benchmarks.rows import (
 )
 from benchmarks.session import Session
 from benchmarks.watching import IDLE_STEP, WatchResult
-from twistedetcd.client.inbox import CallError, ServerFaultError
 
 ROUNDS, SECONDS, KEYS, LARGE_KEYS, KILLS = 5, 2.0, 100_000, 1_000_000, 20
 QUICK_ROUNDS, QUICK_SECONDS, QUICK_KEYS, QUICK_LARGE_KEYS = 1, 0.3, messages.KEYS_MIN, 20_000

@@ -13,13 +13,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from benchmarks import messages
+from benchmarks.blocking import Client
+from benchmarks.inbox import CallError, ServerFaultError
 from benchmarks.large import LargeResult
 from benchmarks.processes import BenchError, Children
 from benchmarks.programs import Program, places
 from benchmarks.rows import PUT, LargeRow
 from benchmarks.servers import READY_SECONDS_MAX, RETRY_SECONDS, Server, launch
-from twistedetcd.client.blocking import Client
-from twistedetcd.client.inbox import CallError, ServerFaultError
 from twistedetcd.pb import rpc_pb2
 
 MEMBERS = 3

@@ -14,9 +14,9 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import NamedTuple
 
+from benchmarks.blocking import Client
 from benchmarks.changing import ChangingEncoder, timeouts
-from twistedetcd.client.blocking import Client
-from twistedetcd.client.inbox import request_frames, request_headers
+from benchmarks.inbox import request_frames, request_headers
 
 READY = "ready\n"
 

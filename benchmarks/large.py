@@ -19,6 +19,8 @@ from threading import Thread
 from google.protobuf.message import Message
 
 from benchmarks import messages
+from benchmarks.blocking import Client
+from benchmarks.inbox import CallError
 from benchmarks.processes import BenchError, Children, resident_bytes, settle
 from benchmarks.rows import (
     BIG_RANGE,
@@ -38,8 +40,6 @@ from benchmarks.rows import (
     LargeRow,
 )
 from benchmarks.servers import Server
-from twistedetcd.client.blocking import Client
-from twistedetcd.client.inbox import CallError
 from twistedetcd.pb import rpc_pb2
 
 PUT_EVERY_SECONDS = 0.01

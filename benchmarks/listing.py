@@ -14,11 +14,11 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Any
 
+from benchmarks.blocking import Client
 from benchmarks.generator import Job, Tally, serve
+from benchmarks.inbox import ServerFaultError
 from benchmarks.pods import page, page_problem
 from benchmarks.rows import PUT
-from twistedetcd.client.blocking import Client
-from twistedetcd.client.inbox import ServerFaultError
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeResponse
 
 

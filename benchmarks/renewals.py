@@ -12,9 +12,9 @@ import socket
 import time
 from collections.abc import Callable
 
+from benchmarks.blocking import RECEIVE_BYTES, TIMEOUT_SECONDS
 from benchmarks.generator import Job, Tally, serve
-from twistedetcd.client.blocking import RECEIVE_BYTES, TIMEOUT_SECONDS
-from twistedetcd.client.inbox import Inbox, ServerFaultError, request_headers
+from benchmarks.inbox import Inbox, ServerFaultError, request_headers
 from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from twistedetcd.protocols.http2.framing import (
     ACK,

@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import TypeVar
 
 from benchmarks import messages
+from benchmarks.blocking import Client
 from benchmarks.certificate import Certificate
+from benchmarks.inbox import CallError, ServerFaultError
 from benchmarks.processes import BenchError, Children, cpu_seconds, settle
 from benchmarks.programs import Place, Program, places
 from benchmarks.rows import RANGE
-from twistedetcd.client.blocking import Client
-from twistedetcd.client.inbox import CallError, ServerFaultError
 
 READY_SECONDS_MAX = 60.0
 RETRY_SECONDS = 0.02

@@ -13,13 +13,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from benchmarks import messages
+from benchmarks.blocking import Client
+from benchmarks.inbox import CallError, ServerFaultError
 from benchmarks.large import LargeResult, put_singly
 from benchmarks.processes import BenchError, Children
 from benchmarks.programs import Program, places
 from benchmarks.rows import FULL_START, PUT, RANGE, LargeRow
 from benchmarks.servers import launch, start
-from twistedetcd.client.blocking import Client
-from twistedetcd.client.inbox import CallError, ServerFaultError
 from twistedetcd.pb import rpc_pb2
 
 PAUSE_SECONDS = 0.002  # between two tries to connect

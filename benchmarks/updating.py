@@ -13,10 +13,10 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
 
+from benchmarks.blocking import Client, Stream
 from benchmarks.generator import Job, Tally, serve
+from benchmarks.inbox import ServerFaultError
 from benchmarks.pods import Pod
-from twistedetcd.client.blocking import Client, Stream
-from twistedetcd.client.inbox import ServerFaultError
 from twistedetcd.pb.rpc_pb2 import WatchResponse
 
 WATCH = b"/etcdserverpb.Watch/Watch"

@@ -13,9 +13,9 @@ import time
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 
+from benchmarks.blocking import RECEIVE_BYTES
+from benchmarks.inbox import Inbox, ServerFaultError, request_headers
 from benchmarks.processes import BenchError
-from twistedetcd.client.blocking import RECEIVE_BYTES
-from twistedetcd.client.inbox import Inbox, ServerFaultError, request_headers
 from twistedetcd.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from twistedetcd.protocols.http2.framing import DATA, END_HEADERS, HEADERS, frame
 from twistedetcd.protocols.http2.hpack import encode

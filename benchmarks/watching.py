@@ -13,6 +13,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 
 from benchmarks import messages
+from benchmarks.blocking import Client
 from benchmarks.measure import CORE_SHARE_MAX
 from benchmarks.processes import BenchError, resident_bytes
 from benchmarks.rows import (
@@ -29,7 +30,6 @@ from benchmarks.rows import (
 )
 from benchmarks.servers import Server
 from benchmarks.watchers import MARKER, Watchers
-from twistedetcd.client.blocking import Client
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest
 
 KEY = b"watched"

@@ -16,12 +16,14 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from benchmarks import messages, pods, report
 from benchmarks.__main__ import main, parser, settle_options
+from benchmarks.blocking import Client
 from benchmarks.certificate import Certificate, make_certificate
 from benchmarks.changing import TIMEOUTS, ChangingEncoder, timeouts
 from benchmarks.clients import ClientResult
 from benchmarks.clusters import MemberServer
 from benchmarks.engines import EngineResult
 from benchmarks.generator import Blocks
+from benchmarks.inbox import Inbox, request_frames, request_headers
 from benchmarks.large import LargeResult
 from benchmarks.load import Generators, Outcome, parse_h2load
 from benchmarks.machine import cpu_model, filesystem
@@ -65,8 +67,6 @@ from benchmarks.starting import Starting
 from benchmarks.updating import Events
 from benchmarks.watchers import MARKER, EventCounter
 from benchmarks.watching import WatchResult
-from twistedetcd.client.blocking import Client
-from twistedetcd.client.inbox import Inbox, request_frames, request_headers
 from twistedetcd.pb import kv_pb2, rpc_pb2
 from twistedetcd.protocols.http2.framing import (
     DATA,

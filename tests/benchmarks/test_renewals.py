@@ -5,9 +5,9 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from benchmarks import messages
+from benchmarks.inbox import ServerFaultError
 from benchmarks.renewals import Renewals
 from benchmarks.rows import GRANT, KEEP_ALIVE, ROWS
-from twistedetcd.client.inbox import ServerFaultError
 from twistedetcd.pb.rpc_pb2 import (
     LeaseGrantRequest,
     LeaseGrantResponse,

@@ -9,6 +9,7 @@ from typing import Any
 import grpc  # type: ignore[import-untyped]
 from twisted.trial.unittest import SynchronousTestCase
 
+from benchmarks.blocking import Client
 from tests.interop.servers import (
     Server,
     call,
@@ -20,7 +21,6 @@ from tests.interop.servers import (
     script,
     wait_until,
 )
-from twistedetcd.client.blocking import Client
 from twistedetcd.pb.rpc_pb2 import (
     CompactionRequest,
     DeleteRangeRequest,

@@ -10,10 +10,10 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from benchmarks.inbox import request_headers
 from tests.interop.requests import KV
 from tests.interop.servers import Server, our_server
 from tests.interop.watching import WATCH, Stream
-from twistedetcd.client.inbox import request_headers
 from twistedetcd.pb import rpc_pb2
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse

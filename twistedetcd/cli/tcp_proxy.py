@@ -28,10 +28,10 @@ from zope.interface import implementer
 from twistedetcd.client.dialing import parse_endpoint
 from twistedetcd.config.kinds import parse_duration, to_bool
 from twistedetcd.errors import ConfigError, UsageError
-from twistedetcd.peers.tcp import SecureEndpoint
 from twistedetcd.protocols.tls import ClientTLS, TLSFileError, TLSOptions
 from twistedetcd.protocols.tls.verification import refusal
 from twistedetcd.sockets.discovery import Listed, discover_members, system_resolver
+from twistedetcd.sockets.endpoints import SecureEndpoint
 from twistedetcd.util.log_events import log_event
 
 DIAL_SECONDS = 5.0

@@ -5,7 +5,6 @@ An etcd client for Twisted applications, and its gRPC transport.
   (``watch``, ``mirror``), leases, locks and elections (``queue``), and key namespaces (``prefixed``).
 - ``channel``: the network channel, with load balancing (``balancer``), ``retry`` and ``login``.
 - ``connection``, ``http2``, ``headers``, ``dialing``: a single gRPC connection.
-- ``blocking``, ``inbox``: a synchronous client that needs no reactor.
 
 A write is retried only if it was certainly not applied; a wrong rule in ``retry`` could apply it twice.
 This package reaches members only through etcd's API and never imports ``api`` or ``server``.

@@ -13,9 +13,9 @@ from twisted.python.failure import Failure
 
 from twistedetcd.client.connection import MESSAGE_BYTES_MAX, PING_SECONDS_MIN, Connection
 from twistedetcd.client.retry import UnsentError
-from twistedetcd.peers.tcp import SecureEndpoint
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.tls import ClientTLS, TLSOptions
+from twistedetcd.sockets.endpoints import SecureEndpoint
 from twistedetcd.sockets.resolver import HostResolver, NamedEndpoint
 
 

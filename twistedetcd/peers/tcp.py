@@ -9,18 +9,14 @@ from typing import Any, ClassVar
 from urllib.parse import urlsplit
 
 from twisted.internet.abstract import isIPAddress, isIPv6Address
-from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint, UNIXClientEndpoint
 from twisted.internet.interfaces import (
     IListeningPort,
-    IOpenSSLClientConnectionCreator,
     IProtocolFactory,
-    IReactorTime,
     IStreamClientEndpoint,
 )
 from twisted.logger import Logger
 from twisted.plugin import IPlugin
-from twisted.protocols.tls import TLSMemoryBIOFactory
 from zope.interface import implementer
 
 from twistedetcd.config import ETCD_VERSION, Config
@@ -31,8 +27,8 @@ from twistedetcd.peers.transport import PeerTransport
 from twistedetcd.protocols.tls import ClientTLS, TLSFileError, TLSOptions
 from twistedetcd.protocols.tls.addresses import SystemNames, address_problem
 from twistedetcd.protocols.tls.admission import AdmittingFactory
-from twistedetcd.protocols.tls.handshakes import PromptTLS
 from twistedetcd.protocols.yielding import GivingWay
+from twistedetcd.sockets.endpoints import SecureEndpoint
 from twistedetcd.sockets.listening import listen, secured
 from twistedetcd.sockets.resolver import HostResolver, NamedEndpoint
 from twistedetcd.sockets.security import is_new, must_match, peer_options
@@ -141,35 +137,6 @@ def _local_address(config: Config) -> str | None:
             if not (address.is_loopback or address.is_unspecified):
                 return host
     return None
-
-
-@implementer(IStreamClientEndpoint)
-class SecureEndpoint:
-    """
-    Adds TLS to the connections of another endpoint.
-
-    This replaces `twisted.internet.endpoints.wrapClientTLS`, which in older Twisted versions schedules
-    small writes on the global reactor.
-
-    Args:
-        creator: Creates the TLS connections.
-        plain: The wrapped endpoint.
-        clock: Schedules buffered small writes.
-    """
-
-    def __init__(
-        self, creator: IOpenSSLClientConnectionCreator, plain: IStreamClientEndpoint, clock: IReactorTime
-    ) -> None:
-        self._creator = creator
-        self._plain = plain
-        self._clock = clock
-
-    def connect(self, protocolFactory: IProtocolFactory) -> Deferred[Any]:
-        """See `IStreamClientEndpoint`."""
-        factory = TLSMemoryBIOFactory(self._creator, True, protocolFactory, self._clock)
-        factory.protocol = PromptTLS
-        connecting: Deferred[Any] = self._plain.connect(factory)
-        return connecting.addCallback(lambda protocol: protocol.wrappedProtocol)
 
 
 @implementer(IPlugin, IPeerTransportFactory)

@@ -1,27 +1,34 @@
 """
-Moves a running etcd over to a member of ours: its store, then its watch from there on, until the switch.
+Live migration from a running etcd: copy its snapshot, then replay its watch events until the cutover.
 
-A watch shows all changes of a revision in their order, so each becomes the very record that the etcd has: the
-revisions are the same, and so is the hash of the keys.  Users, alarms and the store's version come with the
-snapshot; leases and the compacted revision are asked for at the end, since no watch shows them.
+A watch delivers all changes of a revision in order, so the copy has the same revisions and key hash as the
+source.  Users, alarms and the storage version come from the snapshot.  Leases and the compacted revision do
+not appear in watch events and are fetched at the end.
 """
 
 from __future__ import annotations
 
 import os
-import ssl
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing
+from queue import Empty, SimpleQueue
+from threading import Thread
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
+
+from google.protobuf.message import Message
+from twisted.internet.selectreactor import SelectReactor
+from twisted.internet.threads import blockingCallFromThread
+from twisted.python.failure import Failure
 
 from twistedetcd.cli.progress import Progress
 from twistedetcd.cli.utl.members import new_member
 from twistedetcd.cli.utl.restore import Restoration, restore_into
-from twistedetcd.client.blocking import Client, Stream
-from twistedetcd.client.inbox import CallError, ServerFaultError
-from twistedetcd.errors import MemberError
+from twistedetcd.client.connection import Call, Connection
+from twistedetcd.client.dialing import Dialer, Target
+from twistedetcd.client.retry import UnansweredError, UnsentError
+from twistedetcd.errors import Code, EtcdError, MemberError
 from twistedetcd.interfaces import IBackend
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
@@ -29,44 +36,31 @@ from twistedetcd.pb.lease_pb2 import Lease
 from twistedetcd.pb.rpc_pb2 import (
     CORRUPT,
     AlarmRequest,
-    AlarmResponse,
     AuthenticateRequest,
-    AuthenticateResponse,
     AuthStatusRequest,
-    AuthStatusResponse,
     LeaseLeasesRequest,
-    LeaseLeasesResponse,
     LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
     SnapshotRequest,
-    SnapshotResponse,
     StatusRequest,
     StatusResponse,
     WatchCreateRequest,
     WatchRequest,
     WatchResponse,
 )
+from twistedetcd.protocols.tls import TLSFileError, TLSOptions
 from twistedetcd.schema import KEY, LEASE, META, SCHEDULED_COMPACT
 
 POLL_SECONDS = 0.1
-LOOK_SECONDS = 1.0
-"""How often the etcd is asked how far it is."""
-LAST_SECONDS_MAX = 30.0
-"""How long the last changes may take to arrive, once there are no more."""
-
-
-def _watch_all(start: int) -> WatchRequest:
-    """A request to watch all keys from a revision on."""
-    wanted = WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=start)
-    return WatchRequest(create_request=wanted)
+TIMEOUT_SECONDS = 30.0
+"""Timeout for connecting, for each response, and for the last events after the cutover."""
 
 
 class Access(NamedTuple):
-    """How to reach an etcd."""
+    """The address of the source etcd, and the credentials for it."""
 
     url: str
     user: str = ""
-    """``NAME:PASSWORD``, if it has authentication on."""
+    """``NAME:PASSWORD``, if authentication is enabled."""
     ca_file: str = ""
     cert_file: str = ""
     key_file: str = ""
@@ -74,122 +68,169 @@ class Access(NamedTuple):
 
 class Source:
     """
-    A running etcd.
+    Blocking access to the source etcd.  Methods raise `EtcdError` if an RPC fails.
 
-    Raises:
-        MemberError: It cannot be reached, or refuses; as all methods.
+    The client runs on a private reactor in a thread, because the caller blocks on disk I/O for minutes.
     """
 
     def __init__(self, access: Access) -> None:
-        self._access = access
-        self._token = b""
-        self._calls = self.connect()
-        if access.user:
-            name, _, password = access.user.partition(":")
-            request = AuthenticateRequest(name=name, password=password)
-            answer = self.ask("Auth/Authenticate", request, AuthenticateResponse)
-            self._calls.token = self._token = answer.token.encode()
-
-    def connect(self) -> Client:
-        """Return another connection."""
-        url = urlsplit(self._access.url if "//" in self._access.url else f"//{self._access.url}")
-        tls = None
-        if url.scheme == "https":
-            tls = ssl.create_default_context(cafile=self._access.ca_file or None)
-            tls.set_alpn_protocols(["h2"])
-            if self._access.cert_file:
-                tls.load_cert_chain(self._access.cert_file, self._access.key_file)
-        client = Client(url.port or 2379, host=url.hostname or "127.0.0.1", tls=tls)
-        client.token = self._token
-        return client
-
-    def ask(self, method: str, request: Any, response: Any) -> Any:
-        """Make a unary call."""
-        return response.FromString(
-            self._calls.call(f"/etcdserverpb.{method}".encode(), request.SerializeToString())
+        url = urlsplit(access.url if "//" in access.url else f"//{access.url}")
+        self._target = Target(url.scheme, url.hostname or "127.0.0.1", url.port or 2379)
+        self._reactor: Any = SelectReactor()
+        self._reactor.seconds = time.monotonic
+        tls = TLSOptions(
+            cert_file=access.cert_file,
+            key_file=access.key_file,
+            trusted_ca_file=access.ca_file,
+            protocols=(b"h2",),
         )
+        self._dialer = Dialer(
+            self._reactor,
+            tls if url.scheme == "https" else None,
+            TIMEOUT_SECONDS,
+            silence_seconds=TIMEOUT_SECONDS,
+        )
+        self._connection: Connection | None = None
+        self._metadata: list[tuple[bytes, bytes]] = []
+        self._thread = Thread(target=self._reactor.run, kwargs={"installSignalHandlers": False}, daemon=True)
+        self._thread.start()
 
-    def stream(self, method: str, request: Any, lasts: bool = False) -> Stream:
-        """Begin a call whose answer has many messages, on a connection of its own."""
-        return self.connect().stream(f"/etcdserverpb.{method}".encode(), request.SerializeToString(), lasts)
+    def close(self) -> None:
+        """Disconnect and stop the reactor."""
+        self._reactor.callFromThread(self._reactor.stop)
+        self._thread.join()
+
+    def _connected(self) -> Any:
+        if self._connection is None or self._connection.fault:
+            self._connection = blockingCallFromThread(self._reactor, self._dialer.connect, self._target)
+        return self._connection
+
+    def call(self, method: str, request: Message) -> Any:
+        """Make a unary RPC and return its response."""
+        call, path = self._connected().call, f"/etcdserverpb.{method}"
+        return blockingCallFromThread(self._reactor, call, path, request, TIMEOUT_SECONDS, self._metadata)
+
+    def stream(self, method: str, request: Message, polls: bool = False) -> Iterator[list[Any]]:
+        """
+        Start a streaming RPC now, and return its responses in batches.
+
+        With ``polls``, a silent stream yields an empty batch every `POLL_SECONDS` instead of timing out.
+        """
+        arrived: SimpleQueue[Message | Failure | None] = SimpleQueue()
+
+        def start(connection: Connection) -> Call:
+            def received(response: Message) -> None:
+                call.pause()  # until the queue is drained, so that flow control bounds its size
+                arrived.put(response)
+
+            call = connection.open(f"/etcdserverpb.{method}", received, metadata=self._metadata)
+            call.ended.addBoth(arrived.put)
+            call.send(request, lasts=isinstance(request, WatchRequest))
+            return call
+
+        def batches(call: Call) -> Iterator[list[Any]]:
+            while True:
+                try:
+                    batch = [arrived.get(timeout=POLL_SECONDS if polls else TIMEOUT_SECONDS)]
+                except Empty:
+                    if not polls:
+                        raise UnansweredError(f"{method} timed out") from None
+                    yield []
+                    continue
+                batch += [arrived.get() for _ in range(arrived.qsize())]
+                self._reactor.callFromThread(call.resume)
+                yield [response for response in batch if isinstance(response, Message)]
+                if isinstance(batch[-1], Failure):
+                    batch[-1].raiseException()
+                if batch[-1] is None:
+                    return
+
+        return batches(blockingCallFromThread(self._reactor, start, self._connected()))
+
+    def watch(self, start: int, polls: bool = False) -> Iterator[list[WatchResponse]]:
+        """Watch all keys from revision ``start``; see `stream`."""
+        create = WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=start)
+        return self.stream("Watch/Watch", WatchRequest(create_request=create), polls)
+
+    def authenticate(self, user: str) -> None:
+        """Authenticate as ``NAME:PASSWORD`` for all further RPCs."""
+        name, _, password = user.partition(":")
+        token = self.call("Auth/Authenticate", AuthenticateRequest(name=name, password=password)).token
+        self._metadata = [(b"token", token.encode())]
 
     def status(self) -> StatusResponse:
-        """What it says of itself."""
-        return self.ask("Maintenance/Status", StatusRequest(), StatusResponse)  # type: ignore[no-any-return]
+        """Return the source member's status."""
+        return self.call("Maintenance/Status", StatusRequest())  # type: ignore[no-any-return]
 
     def auth_revision(self) -> int:
-        """It grows with each change of users, roles and rights; 0 where there never was one."""
+        """Return the auth revision, which grows with each change to users, roles or permissions."""
         try:
-            return int(self.ask("Auth/AuthStatus", AuthStatusRequest(), AuthStatusResponse).authRevision)
-        except CallError:  # etcd 3.4 does not know the question
-            return 0
+            return int(self.call("Auth/AuthStatus", AuthStatusRequest()).authRevision)
+        except EtcdError as error:
+            if error.code is not Code.UNIMPLEMENTED:
+                raise
+            return 0  # etcd 3.4 has no AuthStatus RPC
 
     def save(self, path: str, progress: Progress) -> None:
-        """Write its snapshot to a file."""
+        """Download a database snapshot to a file."""
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-            for message in self.stream("Maintenance/Snapshot", SnapshotRequest()):
-                piece = SnapshotResponse.FromString(message)
-                file.write(piece.blob)
-                progress(file.tell() / (file.tell() + piece.remaining_bytes) / 2)
+            for batch in self.stream("Maintenance/Snapshot", SnapshotRequest()):
+                for piece in batch:
+                    file.write(piece.blob)
+                    progress(file.tell() / (file.tell() + piece.remaining_bytes) / 2)
 
     def set_alarm(self, action: int) -> None:
-        """Have it refuse all changes, or take them again."""
+        """Raise or clear the CORRUPT alarm, which makes the source reject all writes."""
         request = AlarmRequest(action=action, alarm=CORRUPT)  # type: ignore[arg-type]
         request.memberID = self.status().header.member_id
-        self.ask("Maintenance/Alarm", request, AlarmResponse)
+        self.call("Maintenance/Alarm", request)
 
     def leases(self) -> dict[bytes, bytes | None]:
-        """Its leases as they are stored; what remains of them begins anew, as after any change of leader."""
+        """Return all leases as backend records.  Their TTLs restart, as after a leader change."""
         found: dict[bytes, bytes | None] = {}
-        for lease in self.ask("Lease/LeaseLeases", LeaseLeasesRequest(), LeaseLeasesResponse).leases:
-            asked = LeaseTimeToLiveRequest(ID=lease.ID)
-            ttl = self.ask("Lease/LeaseTimeToLive", asked, LeaseTimeToLiveResponse).grantedTTL
+        for lease in self.call("Lease/LeaseLeases", LeaseLeasesRequest()).leases:
+            ttl = self.call("Lease/LeaseTimeToLive", LeaseTimeToLiveRequest(ID=lease.ID)).grantedTTL
             record = Lease(ID=lease.ID, TTL=ttl)
             found[(lease.ID & 0xFFFF_FFFF_FFFF_FFFF).to_bytes(8, "big")] = record.SerializeToString()
         return found
 
     def compact_revision(self) -> int:
-        """The revision that it was compacted at; 0 if it never was."""
-        request = _watch_all(1)
-        watch = self.stream("Watch/Watch", request, lasts=True)
-        while True:
-            for message in watch.receive():
-                answer = WatchResponse.FromString(message)
-                if answer.compact_revision or not answer.created:
-                    return int(answer.compact_revision)
+        """Return the compacted revision, or 0 if the source was never compacted."""
+        if self.status().header.revision <= 1:
+            return 0  # a watch of an empty history stays silent
+        for batch in self.watch(1):
+            for response in batch:
+                if response.compact_revision or not response.created:
+                    return response.compact_revision
+        raise UnansweredError("the watch stream was closed")
 
 
 class Changes:
     """
-    The changes of all keys from a revision on, as the records that the store has of them.
-
-    Args:
-        source: Whose.
-        start: The revision.
+    The source's watch events from revision ``start``, converted to backend records.
 
     Attributes:
-        revision: The last one of which all changes were taken, or are being taken.
+        revision: The revision of the last event taken.
     """
 
     def __init__(self, source: Source, start: int) -> None:
-        self._watch = source.stream("Watch/Watch", _watch_all(start), lasts=True)
+        self._watch = source.watch(start, polls=True)
         self.revision = start - 1
         self._count = 0
 
     def take(self) -> dict[bytes, bytes | None]:
         """
-        Return the next records, if there are any within a moment.
+        Return the next records, waiting up to `POLL_SECONDS` for them.
 
         Raises:
-            MemberError: The etcd was compacted above them.
+            MemberError: The source cancelled the watch, for example after a compaction.
         """
         records: dict[bytes, bytes | None] = {}
-        for message in self._watch.receive(POLL_SECONDS):
-            answer = WatchResponse.FromString(message)
-            if answer.canceled:
-                why = answer.cancel_reason or f"compacted at revision {answer.compact_revision}"
-                raise MemberError(f"the etcd has ended the watch ({why}): begin again")
-            for event in answer.events:
+        for response in next(self._watch, [WatchResponse(canceled=True, cancel_reason="stream closed")]):
+            if response.canceled:
+                why = response.cancel_reason or f"compacted at revision {response.compact_revision}"
+                raise MemberError(f"the source etcd cancelled the watch ({why}); run the import again")
+            for event in response.events:
                 self._add(event, records)
         return records
 
@@ -206,11 +247,11 @@ class Changes:
 
 
 class Moved(NamedTuple):
-    """What has been moved."""
+    """The result of a live import."""
 
     revision: int
     seconds: float
-    """For how long the etcd has refused changes by now."""
+    """How long the source has been rejecting writes."""
 
 
 def move(
@@ -221,68 +262,68 @@ def move(
     progress: Progress,
 ) -> Moved:
     """
-    Make a member of ours that has what a running etcd has; from the switch on that one takes no changes.
+    Create a data directory with the contents of a running etcd, which rejects writes from the cutover on.
 
     Args:
-        access: The etcd.
-        wanted: The member.
-        may_switch: Asked again and again once the member has nearly everything.
-        say: Is told what happens.
-        progress: Is told how much of the store is copied.
+        access: The source etcd.
+        wanted: The new member's settings.
+        may_switch: Polled once the copy has caught up; returns true to start the cutover.
+        say: Called with status messages.
+        progress: Called with the fraction of the snapshot copied.
 
     Raises:
-        MemberError: The etcd cannot be reached or refuses, or something is in the way; it goes on as before.
-        OSError: The disk refused.
+        MemberError: An RPC failed or the target is unusable.  A reachable source accepts writes again.
+        OSError: Disk I/O failed.
     """
-    with _plainly(access.url):
-        source = Source(access)
-        users, first = source.auth_revision(), source.status().header.revision + 1
-        moving = _Moving(source, first, users, may_switch, say)
+    try:
+        with closing(Source(access)) as source:
+            if access.user:
+                source.authenticate(access.user)
+            return _Migration(source, may_switch, say).run(wanted, progress)
+    except (UnsentError, UnansweredError, TLSFileError) as error:
+        raise MemberError(f"the etcd at {access.url} cannot be reached: {error}") from error
+    except EtcdError as error:
+        raise MemberError(f"the etcd at {access.url} rejected a request: {error}") from error
+
+
+class _Migration:
+    """The state of one live import; see `move`."""
+
+    def __init__(self, source: Source, may_switch: Callable[[], bool], say: Callable[[str], None]) -> None:
+        self._source = source
+        self._auth_revision = source.auth_revision()
+        # Watch before downloading the snapshot, so that no event is compacted unread.
+        self._changes = Changes(source, source.status().header.revision + 1)
+        self._may_switch = may_switch
+        self._say = say
+        self._cutover_at = 0.0
+
+    def run(self, wanted: Restoration, progress: Progress) -> Moved:
+        """Create the data directory; on failure, make the source writable again."""
         try:
             with new_member(wanted.data_dir, wanted.wal_dir) as member:
                 path = os.path.join(member.directory, "download.db")
-                source.save(path, progress)
-                restore_into(member, path, wanted, lambda done: progress((1 + done) / 2), moving.follow)
+                self._source.save(path, progress)
+                restore_into(member, path, wanted, lambda done: progress((1 + done) / 2), self._follow)
                 os.remove(path)
         except BaseException:
-            moving.give_up()
+            if self._cutover_at:
+                self._source.set_alarm(AlarmRequest.DEACTIVATE)
             raise
-    return Moved(moving.revision, time.monotonic() - moving.since)
+        return Moved(self._changes.revision, time.monotonic() - self._cutover_at)
 
-
-class _Moving:
-    """What happens between the copy of the store and the new member."""
-
-    def __init__(
-        self,
-        source: Source,
-        first: int,
-        users: int,
-        may_switch: Callable[[], bool],
-        say: Callable[[str], None],
-    ) -> None:
-        self._source = source
-        self._changes = Changes(source, first)  # from now on, so that nothing is compacted before it is read
-        self._users = users
-        self._may_switch = may_switch
-        self._say = say
-        self.revision = 0
-        self.since = 0.0
-
-    def follow(self, backend: IBackend) -> None:
-        """Write the changes to the new store until the switch, then what no watch shows."""
-        self._say("The store is copied; its changes follow.")
-        goal = self._source.status().header.revision
-        self._write_up_to(goal, backend, None)
-        self._say("The changes are there as they happen.")
+    def _follow(self, backend: IBackend) -> None:
+        """Replay events until the cutover, then copy the leases and the compacted revision."""
+        self._say("Snapshot copied; replaying later changes.")
+        self._catch_up(backend, float("inf"))
+        self._say("Caught up with the source; ready for the cutover.")
         while not self._may_switch():
             self._write(backend)
-        self.since = time.monotonic()
+        self._cutover_at = time.monotonic()
         self._source.set_alarm(AlarmRequest.ACTIVATE)
-        self.revision = self._source.status().header.revision
-        self._write_up_to(self.revision, backend, self.since + LAST_SECONDS_MAX)
-        if self._source.auth_revision() != self._users:
-            raise MemberError("users or roles were changed meanwhile: begin again")
+        self._catch_up(backend, self._cutover_at + TIMEOUT_SECONDS)
+        if self._source.auth_revision() != self._auth_revision:
+            raise MemberError("users or roles changed during the import; run it again")
         view = backend.read()
         old = dict.fromkeys(key for key, _ in view.range(LEASE, b"", None))
         view.close()
@@ -295,25 +336,10 @@ class _Moving:
         if records := self._changes.take():
             backend.write({KEY: records})
 
-    def _write_up_to(self, revision: int, backend: IBackend, until: float | None) -> None:
-        """Write all changes up to a revision: each has some."""
+    def _catch_up(self, backend: IBackend, deadline: float) -> None:
+        """Replay events up to the source's current revision.  Every revision has at least one event."""
+        revision = self._source.status().header.revision
         while self._changes.revision < revision:
             self._write(backend)
-            if until is not None and time.monotonic() > until:
-                raise MemberError(f"the etcd's changes up to revision {revision} have not arrived")
-
-    def give_up(self) -> None:
-        """Let the etcd take changes again, if it was told not to."""
-        if self.since:
-            self._source.set_alarm(AlarmRequest.DEACTIVATE)
-
-
-@contextmanager
-def _plainly(url: str) -> Iterator[None]:
-    """Say what an etcd refuses, or why it is not reached, in one sentence."""
-    try:
-        yield
-    except CallError as error:
-        raise MemberError(f"the etcd at {url} refuses: {error}") from error
-    except (ServerFaultError, ConnectionError, TimeoutError, ssl.SSLError) as error:
-        raise MemberError(f"the etcd at {url} cannot be reached: {error}") from error
+            if time.monotonic() > deadline:
+                raise MemberError(f"timed out waiting for the source's changes up to revision {revision}")

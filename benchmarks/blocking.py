@@ -1,4 +1,4 @@
-"""A synchronous gRPC client for command-line tools and benchmarks."""
+"""A synchronous gRPC client for benchmarks."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import socket
 import ssl
 from collections.abc import Iterator, Sequence
 
-from twistedetcd.client.inbox import (
+from benchmarks.inbox import (
     Answer,
     CallError,
     Inbox,

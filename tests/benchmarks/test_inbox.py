@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.client.inbox import Answer, Inbox, ServerFaultError, request_frames, request_headers
+from benchmarks.inbox import Answer, Inbox, ServerFaultError, request_frames, request_headers
 from twistedetcd.protocols.http2.framing import (
     ACK,
     DATA,

@@ -6,9 +6,9 @@ import socket
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.client import blocking
-from twistedetcd.client.blocking import Client
-from twistedetcd.client.inbox import CallError, ServerFaultError
+from benchmarks import blocking
+from benchmarks.blocking import Client
+from benchmarks.inbox import CallError, ServerFaultError
 from twistedetcd.protocols.http2.framing import (
     DATA,
     END_HEADERS,

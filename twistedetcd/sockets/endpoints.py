@@ -1,0 +1,46 @@
+"""A TLS client endpoint, shared by the peer transport, the client and the gateway."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import (
+    IOpenSSLClientConnectionCreator,
+    IProtocolFactory,
+    IReactorTime,
+    IStreamClientEndpoint,
+)
+from twisted.protocols.tls import TLSMemoryBIOFactory
+from zope.interface import implementer
+
+from twistedetcd.protocols.tls.handshakes import PromptTLS
+
+
+@implementer(IStreamClientEndpoint)
+class SecureEndpoint:
+    """
+    Adds TLS to the connections of another endpoint.
+
+    This replaces `twisted.internet.endpoints.wrapClientTLS`, which in older Twisted versions schedules
+    small writes on the global reactor.
+
+    Args:
+        creator: Creates the TLS connections.
+        plain: The wrapped endpoint.
+        clock: Schedules buffered small writes.
+    """
+
+    def __init__(
+        self, creator: IOpenSSLClientConnectionCreator, plain: IStreamClientEndpoint, clock: IReactorTime
+    ) -> None:
+        self._creator = creator
+        self._plain = plain
+        self._clock = clock
+
+    def connect(self, protocolFactory: IProtocolFactory) -> Deferred[Any]:
+        """See `IStreamClientEndpoint`."""
+        factory = TLSMemoryBIOFactory(self._creator, True, protocolFactory, self._clock)
+        factory.protocol = PromptTLS
+        connecting: Deferred[Any] = self._plain.connect(factory)
+        return connecting.addCallback(lambda protocol: protocol.wrappedProtocol)
