@@ -138,7 +138,7 @@ class CombinationTests(DiskCase):
             self.files.remove(f"{SNAP}/{name}")
         begin = segments_in(self.files, WAL)[0].first_index
         self.assertEqual(
-            f"no snapshot in {SNAP} is usable: The log in {WAL} begins at index {begin}, after index 0",
+            f"no snapshot in {SNAP} is usable: The WAL in {WAL} begins at index {begin}, after index 0",
             self.refusal(),
         )
 
@@ -310,13 +310,13 @@ class SentenceTests(DiskCase):
         """Somebody else's file in the place of the log is named, and left alone."""
         self.files.make_directory(WAL)
         self.files.open(f"{WAL}/notes.txt", create=True)
-        self.assertEqual(f"The log directory {WAL} holds another file: notes.txt", self.refusal())
+        self.assertEqual(f"The WAL directory {WAL} must be empty, but contains notes.txt", self.refusal())
         self.assertEqual(["notes.txt"], self.files.list(WAL))
 
     def test_locked_data_directory(self) -> None:
         """A log that another member has open is named by its segment."""
         self.start()
-        self.assertEqual(f"The log segment {FIRST} is in use by another process", self.refusal())
+        self.assertEqual(f"The WAL segment {FIRST} is in use by another process", self.refusal())
 
     def test_unreadable_data_directory(self) -> None:
         """A directory that may not be read is named; the service says that it cannot start."""

@@ -44,7 +44,7 @@ class LocalFilesTests(SynchronousTestCase):
         """Where a directory is to be, a link whose target is missing is told as that."""
         path = os.path.abspath(self.mktemp())
         os.symlink("nowhere", path)
-        with self.assertRaisesRegex(FileNotFoundError, f"This link leads to nothing: '{path}'"):
+        with self.assertRaisesRegex(FileNotFoundError, f"Dangling symbolic link: '{path}'"):
             LocalFiles().make_directory(path)
 
     def test_modes(self) -> None:

@@ -19,8 +19,8 @@ from twistedetcd.snap.bbolt.reading import BUCKETS_MAX, ImageFile
 
 SETTINGS = settings(derandomize=True, deadline=None, database=None, max_examples=300)
 NAMED = re.compile(
-    r"the image image (is damaged (at page [0-9]+|in the bucket [^:]+): .|"
-    r"is cut short: .|is of no use: .|lacks the bucket .|has .)"
+    r"database snapshot image (is damaged (at page [0-9]+|in the bucket [^:]+): .|"
+    r"is cut short: .|is invalid: .|lacks the bucket .|has .)"
 )
 INLINE = BUCKET.pack(0, 0) + leaf_content(0, [])
 
@@ -117,7 +117,7 @@ class MetaTests(SynchronousTestCase):
         for missing in IMAGE_BUCKETS:
             names = [(name, INLINE) for name in IMAGE_BUCKETS if name != missing]
             error = self.refused(by_hand([leaf_content(2, names, BUCKET_FLAG)]))
-            self.assertEqual(f"the image image lacks the bucket {missing.decode()}", error)
+            self.assertEqual(f"database snapshot image lacks the bucket {missing.decode()}", error)
 
     def test_too_many_buckets(self) -> None:
         """Their number has a limit."""
@@ -227,7 +227,7 @@ class TreeTests(SynchronousTestCase):
         """etcd has one level of buckets, and nothing but buckets in the root."""
         self.assertIn("is a bucket", self.refused([leaf_content(2, [(b"k", INLINE)], BUCKET_FLAG)]))
         error = self.assertRaises(SnapshotImageError, read, by_hand([leaf_content(2, [(b"k", INLINE)])]))
-        self.assertIn("or the other way round", str(error))
+        self.assertIn("or vice versa", str(error))
 
     def test_broken_inline_buckets(self) -> None:
         """A value that is too short for what it should be."""
@@ -238,7 +238,7 @@ class TreeTests(SynchronousTestCase):
             (bytes(16) + leaf[:20], "no room for 1 elements"),
             (bytes(16) + leaf[:-1], "do not fill it"),
             (bytes(16) + leaf + b"\0", "do not fill it"),
-            (bytes(24) + b"\1" + leaf[9:], "it is no leaf: its flags are 0x1"),
+            (bytes(24) + b"\1" + leaf[9:], "it is not a leaf: its flags are 0x1"),
         ):
             self.assertRegex(self.refused([], key=value), f"in the bucket key: .*{reason}$")
 

@@ -96,7 +96,7 @@ class ReceivingTests(SynchronousTestCase):
             (IMAGE[:-1], "is cut short"),
             (bytes(damaged), "at page 4"),
             (lacking, "lacks the bucket members_removed"),
-            (wrong, f"is of index {INDEX + 1}, not of {INDEX}"),
+            (wrong, f"has index {INDEX + 1}, expected {INDEX}"),
             (IMAGE * 11, f"longer than {BYTES_MAX} bytes"),
         ):
             error = self.assertRaises(SnapshotImageError, self.receive, data)

@@ -378,11 +378,11 @@ class SnapshotTests(LogCase):
         with self.assertRaisesRegex(WALSnapshotError, "no record of the snapshot at index 3 of term 1"):
             self.reopen(3, 1)
         with self.assertRaisesRegex(
-            WALSnapshotError, "committed to index 3, not to that of the snapshot at 4"
+            WALSnapshotError, "committed to index 3, which is before the snapshot at 4"
         ):
             self.reopen(4, 1)
         self.filled_from_50()
-        with self.assertRaisesRegex(WALSnapshotError, "The log in wal begins at index 33, after index 0"):
+        with self.assertRaisesRegex(WALSnapshotError, "The WAL in wal begins at index 33, after index 0"):
             self.reopen()
 
     def filled_from_50(self) -> None:
@@ -539,7 +539,7 @@ class RefusalTests(LogCase):
         self.disk.open("other/precious", create=True)
         with self.assertRaisesRegex(WALError, "precious"):
             SegmentedWAL.create(self.disk, "other", METADATA, options=OPTIONS)
-        with self.assertRaisesRegex(WALError, "There is no log in nothing"):
+        with self.assertRaisesRegex(WALError, "There is no WAL in nothing"):
             SegmentedWAL.open(self.disk, "nothing", options=OPTIONS)
 
     def test_full_disk(self) -> None:
@@ -668,14 +668,14 @@ class DisguisedTests(LogCase):
         """It has its term as type, its vote as term, its commit index as index, and no data."""
         log = [(ENTRY, encode_entry(Entry(1, index, b"x"))) for index in (1, 2, 3)]
         data = encode_hard_state(HardState(1, 7, 2))
-        self.refused("changes the membership, but not how", *log, (ENTRY, data))
+        self.refused("is a configuration change without data", *log, (ENTRY, data))
         member = 0x8E9E05C52164694D
         disguised = (ENTRY, encode_hard_state(HardState(2, member, 2)))
         self.refused(f"has the term {member}, far above", *log, (STATE, data), disguised)
         self.refused("unknown type 3", *log, (ENTRY, encode_hard_state(HardState(3, 7, 2))))
         again = (ENTRY, encode_entry(Entry(1, 2, b"y")))
-        self.refused("another than before, of the same term 1", *log, again)
+        self.refused("conflicts with an earlier entry of the same term 1", *log, again)
 
     def test_entry_as_a_state(self) -> None:
         """It has more than a state has."""
-        self.refused("not a hard state", (STATE, encode_entry(Entry(1, 1, b"x"))))
+        self.refused("invalid hard state", (STATE, encode_entry(Entry(1, 1, b"x"))))

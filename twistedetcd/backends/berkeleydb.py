@@ -144,9 +144,9 @@ class BerkeleyDBBackend:
         except db.DBRunRecoveryError as error:
             self.close()
             raise BackendError(
-                f"{home} cannot be recovered ({_reason(error)}): if its disk is full, make room; else it is "
-                f"damaged, as by a power cut on a disk that does not write {PAGE_BYTES} bytes at once: "
-                "replace this member by a new one, or restore a backup"
+                f"{home} cannot be recovered ({_reason(error)}): if its disk is full, free space; if not, "
+                f"it is corrupt, perhaps from power loss on a disk without atomic {PAGE_BYTES}-byte writes: "
+                "replace this member or restore a backup"
             ) from error
         except (db.DBError, OSError) as error:
             self.close()
@@ -291,16 +291,16 @@ class BerkeleyDBFactory:
     """The plugin for ``--backend berkeleydb``."""
 
     name = "berkeleydb"
-    help = "Berkeley DB: a B-tree with a log of its own; needs pip install 'twistedetcd[berkeleydb]'."
+    help = "Berkeley DB: a B-tree with its own transaction log; requires the berkeleydb extra."
     options: ClassVar[dict[str, PluginOption]] = {
-        "cache-bytes": PluginOption(_cache_bytes, "memory for the pages of the store"),
+        "cache-bytes": PluginOption(_cache_bytes, "size of the page cache in bytes"),
     }
     files = (_HOME, LOCK_FILE)
 
     def open(self, directory: str, **options: Any) -> BerkeleyDBBackend:
         if db is None:
             raise BackendError(
-                "the backend berkeleydb needs the package of that name: install libdb5.3-dev, then "
-                "pip install 'twistedetcd[berkeleydb]'"
+                "the berkeleydb backend requires the berkeleydb package: install libdb5.3-dev, then "
+                "pip install '.[berkeleydb]' in a twistedetcd checkout"
             )
         return BerkeleyDBBackend(directory, **options)

@@ -166,7 +166,7 @@ class LMDBBackend:
             os.close(self._lock)
             raise BackendError(f"cannot open {path}: {error}") from error
         try:
-            self._fill_up(path, read_only)
+            self._pad_file(path, read_only)
             if not read_only:
                 self.environment.sync(True)  # a killed process may have left its last commit un-synced
             with self.environment.begin() as transaction, transaction.cursor() as cursor:
@@ -200,7 +200,7 @@ class LMDBBackend:
                     cursor.put(cursor.key(), cursor.value())
                     return
 
-    def _fill_up(self, path: str, read_only: bool) -> None:
+    def _pad_file(self, path: str, read_only: bool) -> None:
         """
         Pad a truncated file with zeros to the size that its header declares.
 
@@ -364,7 +364,7 @@ class LMDBFactory:
     name = "lmdb"
     help = "LMDB: a memory-mapped B+ tree on disk; the default."
     options: ClassVar[dict[str, PluginOption]] = {
-        "map-bytes": PluginOption(_map_bytes, "address space to reserve: the most that the store can hold"),
+        "map-bytes": PluginOption(_map_bytes, "address space to reserve, which limits the database size"),
     }
     files = (_FILE, f"{_FILE}-lock", LOCK_FILE)
 

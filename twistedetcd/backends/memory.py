@@ -131,7 +131,7 @@ class MemoryFactory:
     """The plugin for ``--backend memory``."""
 
     name = "memory"
-    help = "In memory: fast, and gone when the process ends (the log is still replayed)."
+    help = "In memory: fast but not persistent; the WAL is still replayed at startup."
     options: ClassVar[dict[str, PluginOption]] = {}
     durable = False
 

@@ -86,7 +86,7 @@ class ReplaceableBackend:
 
     def noted(self) -> list[Batch]:
         """Return and clear the recorded batches.  Must not run concurrently with a write."""
-        assert self._noted is not None, "nothing is noted"
+        assert self._noted is not None, "batches are not being recorded"
         noted, self._noted = self._noted, []
         return noted
 

@@ -135,7 +135,7 @@ class LocalFiles:
             os.mkdir(path, DIRECTORY_MODE)
         except FileExistsError:
             if os.path.islink(path) and not os.path.exists(path):
-                raise FileNotFoundError(errno.ENOENT, "This link leads to nothing", path) from None
+                raise FileNotFoundError(errno.ENOENT, "Dangling symbolic link", path) from None
             if not os.path.isdir(path):
                 raise
 

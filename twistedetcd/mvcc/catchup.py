@@ -48,7 +48,7 @@ def find_events(
         main = last if complete else changes[-1].main
         if not first:
             first = changes[0].main if changes else last
-            _take_along(cohort, others, main)
+            _merge_cohorts(cohort, others, main)
         _find(store, cohort, changes, found)
         if complete:
             return last, found
@@ -64,12 +64,12 @@ def find_events(
             return main, None
 
 
-def _take_along(cohort: Interests, others: dict[int, Interests], reached: int) -> None:
+def _merge_cohorts(cohort: Interests, others: dict[int, Interests], reached: int) -> None:
     """Merge other cohorts that need a revision that was read, up to `JOINING_MAX` watches."""
-    room = JOINING_MAX
+    capacity = JOINING_MAX
     for number, other in list(islice(others.items(), OTHERS_MAX)):
-        if cohort.next <= other.next <= reached and other.count <= room:
-            room -= other.count
+        if cohort.next <= other.next <= reached and other.count <= capacity:
+            capacity -= other.count
             del others[number]
             for group in list(other.groups()):
                 cohort.bring(group)

@@ -325,7 +325,7 @@ class Index:
             dropped: list[bytes] = []
             for name in names:
                 while (slots := self._past.get(name)) is not None:
-                    size = min(self._forgettable(name, slots, at), (batch - len(dropped)) * _SLOT)
+                    size = min(self._obsolete_bytes(name, slots, at), (batch - len(dropped)) * _SLOT)
                     dropped += _record_keys(slots[:size])
                     if size == len(slots):
                         del self._past[name]
@@ -338,7 +338,7 @@ class Index:
             yield dropped
             names = list(islice(self._past.keys(names[-1], None, True), _SCAN_KEYS))
 
-    def _forgettable(self, key: bytes, slots: bytearray, at: bytes) -> int:
+    def _obsolete_bytes(self, key: bytes, slots: bytearray, at: bytes) -> int:
         """Return the length of the prefix of ``slots`` that is invisible at revision ``at`` or later."""
         entry = self._live.get(key)
         if entry is not None and entry[:8] <= at:

@@ -157,7 +157,7 @@ class Interests:
     def remove(self, watch: Watch) -> None:
         """Remove a watch from this set, preserving its next revision."""
         group = watch.place
-        assert type(group) is Group and group.home is self, "the watch is not here"
+        assert type(group) is Group and group.home is self, "the watch is not in this set"
         watch.since = watch.next
         watch.place = None
         self.count -= 1

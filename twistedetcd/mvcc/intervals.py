@@ -112,7 +112,7 @@ def _added(node: _Node[T] | None, new: _Node[T]) -> _Node[T]:
 
 
 def _removed(node: _Node[T] | None, range: Range) -> _Node[T] | None:
-    assert node is not None, "the range is not there"
+    assert node is not None, "the range is not in the tree"
     if range < node.range:
         node.left = _removed(node.left, range)
     elif range > node.range:
@@ -155,17 +155,17 @@ def _balanced(node: _Node[T]) -> _Node[T]:
     if lean > 1:
         assert node.left is not None
         if _update(node.left) < 0:
-            node.left = _turned_left(node.left)
-        return _turned_right(node)
+            node.left = _rotate_left(node.left)
+        return _rotate_right(node)
     if lean < -1:
         assert node.right is not None
         if _update(node.right) > 0:
-            node.right = _turned_right(node.right)
-        return _turned_left(node)
+            node.right = _rotate_right(node.right)
+        return _rotate_left(node)
     return node
 
 
-def _turned_right(node: _Node[T]) -> _Node[T]:
+def _rotate_right(node: _Node[T]) -> _Node[T]:
     top = node.left
     assert top is not None
     node.left, top.right = top.right, node
@@ -174,7 +174,7 @@ def _turned_right(node: _Node[T]) -> _Node[T]:
     return top
 
 
-def _turned_left(node: _Node[T]) -> _Node[T]:
+def _rotate_left(node: _Node[T]) -> _Node[T]:
     top = node.right
     assert top is not None
     node.right, top.left = top.left, node

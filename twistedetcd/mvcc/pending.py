@@ -126,8 +126,8 @@ class Pending:
                     return record
             record = self._view.get(KEY, record_key)
             if record is None:
-                raise BackendError(f"the engine has no record {record_key.hex()}, which the index names")
-            self._remember(record_key, record)
+                raise BackendError(f"indexed record {record_key.hex()} is missing from the backend")
+            self._cache_record(record_key, record)
         return record
 
     def records(self, record_keys: list[bytes]) -> list[bytes]:
@@ -140,7 +140,7 @@ class Pending:
             read = self._view.get_many(KEY, missing)
             if len(read) == len(missing):
                 for key, record in zip(missing, read, strict=True):
-                    self._remember(key, record)
+                    self._cache_record(key, record)
                 if len(missing) == len(record_keys):
                     return read
         return [record or self.record(key) for key, record in zip(record_keys, found, strict=True)]
@@ -164,7 +164,7 @@ class Pending:
         if piece:
             yield piece
 
-    def _remember(self, record_key: bytes, record: bytes) -> None:
+    def _cache_record(self, record_key: bytes, record: bytes) -> None:
         self._cache_bytes += len(record)
         if self._cache_bytes > CACHE_BYTES_MAX:
             self._cache.clear()
@@ -223,7 +223,7 @@ class Pending:
 
         The caller must pass it to `IBackend.write` and call `committed` before sealing again.
         """
-        assert self._sealed is None, "a batch is on its way already"
+        assert self._sealed is None, "a sealed batch is still being committed"
         assert self.whole, "half a transaction must not be committed"
         if not self.operations:
             return None
@@ -258,7 +258,7 @@ class Pending:
 
         No commit may be in flight, and ``other`` must not be used again.
         """
-        assert self._sealed is None, "a batch is on its way"
+        assert self._sealed is None, "a sealed batch is still being committed"
         self._view.close()
         self.__dict__.update(other.__dict__)
 

@@ -84,7 +84,7 @@ class Store:
 
         No transaction, compaction or hash may be in progress.
         """
-        assert not self._reading and not self._writing, "somebody is in the middle of this store"
+        assert not self._reading and not self._writing, "a transaction or hash is still in progress"
         self._index = other._index
         self.revision, self.compact_revision = other.revision, other.compact_revision
 

@@ -164,7 +164,7 @@ class Watches:
         if not place and place is not self._behind:
             del self._slow[watch.receiver]
 
-    def _wait_for_room(self, watch: Watch) -> None:
+    def _mark_slow(self, watch: Watch) -> None:
         self._take(watch)
         watch.place = slow = self._slow.setdefault(watch.receiver, {})
         slow[watch] = None
@@ -211,8 +211,8 @@ class Watches:
         if unpublished and (too_large or len(unpublished) > UNPUBLISHED_MAX):
             self._fall_behind(unpublished[-1][0])
             unpublished.clear()
-        told = size = 0
-        while unpublished and told < SLICE_DELIVERIES and size < SLICE_BYTES:
+        sent = size = 0
+        while unpublished and sent < SLICE_DELIVERIES and size < SLICE_BYTES:
             main, made = unpublished.popleft()
             if not made[0][1]:  # too many changes to send within a turn
                 self._hold(main)
@@ -220,7 +220,7 @@ class Watches:
                 continue
             self.revision = main
             concerned = self._concerned(main, made)
-            told += len(made) * CHANGE_DELIVERIES
+            sent += len(made) * CHANGE_DELIVERIES
             self._begin(main + 1)
             departures = self._departures
             for group, receiver, watches, batch in concerned:
@@ -228,8 +228,8 @@ class Watches:
                     # An earlier receiver may have cancelled some of these watches.
                     watches = [watch for watch in watches if watch.place is group]
                 for watch in self._tell(receiver, watches, batch):
-                    self._wait_for_room(watch)
-                told += len(watches) + CALL_DELIVERIES
+                    self._mark_slow(watch)
+                sent += len(watches) + CALL_DELIVERIES
                 size += batch.bytes * len(watches)
             self._synced.next = self.revision + 1
         if not unpublished:
@@ -253,15 +253,15 @@ class Watches:
     def _concerned(self, main: int, made: Changes) -> list[tuple[Group, Any, Sequence[Watch], Batch]]:
         """Return the synced watches that match a revision, by group and receiver, with their events."""
         changes = [Change(*change) for change in made]
-        told: list[tuple[Group, Any, Sequence[Watch], Batch]] = []
+        sent: list[tuple[Group, Any, Sequence[Watch], Batch]] = []
         for group, wanted in self._synced.concerned(changes).items():
             if group.held:
                 continue
             batch = group.batch(main, wanted, self._store.record_before)
-            told += [
+            sent += [
                 (group, receiver, tuple(watches), batch) for receiver, watches in group.receivers.items()
             ]
-        return told
+        return sent
 
     def reset(self) -> None:
         """Make all watches catch up from history after a snapshot has replaced the store."""
@@ -274,7 +274,7 @@ class Watches:
     def _fall_behind(self, revision: int) -> None:
         """Turn the synced watches into a cohort that reads up to ``revision`` from history."""
         while self._held:  # these need an earlier revision than the others
-            self._let_go()
+            self._move_held()
         cohort, self._synced = self._synced, Interests(revision + 1, synced=True)
         cohort.synced = False
         cohort.fresh, self._synced.fresh = None, []
@@ -298,7 +298,7 @@ class Watches:
             self._fall_behind(main)
             return
         synced = self._synced
-        assert synced.fresh is not None, "the fresh watches were not noted"
+        assert synced.fresh is not None, "newly added watch groups were not tracked"
         for group in self._large.take_concerned(synced.fresh):
             if group.home is synced and not group.held:
                 group.held = main
@@ -337,7 +337,7 @@ class Watches:
                 self._gather()
                 gathering = gathering + 1 if self._behind else GATHERING_MAX
                 if self._held:
-                    self._let_go()
+                    self._move_held()
                 elif self._cohorts and gathering >= GATHERING_MAX and len(readings) < READINGS_MAX:
                     readings.append(self._catch_up())
                     gathering = 0
@@ -358,7 +358,7 @@ class Watches:
             if next < self._store.compact_revision:
                 self._compacted(watch)
             elif not watch.receiver.ready:
-                self._wait_for_room(watch)
+                self._mark_slow(watch)
             else:
                 del self._behind[watch]
                 about = -(next // COHORT_REVISIONS)
@@ -375,7 +375,7 @@ class Watches:
             self._cohorts[self._arrivals] = cohort
             self.wake()
 
-    def _let_go(self) -> None:
+    def _move_held(self) -> None:
         """Move one slice of the groups that match a large revision from the synced set into a cohort."""
         held, leaving = self._held, self._leaving
         if not leaving.count:
@@ -403,7 +403,7 @@ class Watches:
                 reached, found = yield from find_events(store, cohort, last, self._cohorts)
                 if found is None:
                     return  # compacted meanwhile
-                yield from self._tell_history(cohort, found, reached)
+                yield from self._deliver_history(cohort, found, reached)
                 cohort.next = reached + 1
             if cohort.next > self.revision:
                 cohort = self._join(cohort)
@@ -437,9 +437,9 @@ class Watches:
             self._synced.bring(group)
         return cohort
 
-    def _tell_history(self, cohort: Interests, found: Found, reached: int) -> Work[None]:
+    def _deliver_history(self, cohort: Interests, found: Found, reached: int) -> Work[None]:
         """Deliver historical events, up to revision ``reached``, to the matching watches."""
-        told = size = 0
+        sent = size = 0
         for group, (mains, events) in found.items():
             batches: dict[int, Batch] = {}  # by index of the first event
             for receiver in list(group.receivers):
@@ -452,26 +452,26 @@ class Watches:
                     batch = batches.get(at)
                     if batch is None:
                         batch = batches[at] = Batch(self.revision, events[at:] if at else events)
-                    self._tell_behind(group, receiver, watches, batch, reached)
-                    told += len(watches) + CALL_DELIVERIES
+                    self._deliver_behind(group, receiver, watches, batch, reached)
+                    sent += len(watches) + CALL_DELIVERIES
                     size += batch.bytes * len(watches)
-                if told >= SLICE_DELIVERIES or size >= SLICE_BYTES:
-                    told = size = 0
+                if sent >= SLICE_DELIVERIES or size >= SLICE_BYTES:
+                    sent = size = 0
                     yield
 
-    def _tell_behind(
+    def _deliver_behind(
         self, group: Group, receiver: Any, watches: list[Watch], batch: Batch, reached: int
     ) -> None:
         """Deliver a batch of history to a receiver, and mark its watches as slow if it is full."""
         watches = [watch for watch in watches if watch.place is group]
         for watch in self._tell(receiver, watches, batch):
-            self._wait_for_room(watch)
-        told = [watch for watch in watches if watch.place is group]
-        for watch in told:
+            self._mark_slow(watch)
+        sent = [watch for watch in watches if watch.place is group]
+        for watch in sent:
             watch.since = reached + 1
         if reached < self.revision and not receiver.ready:
-            for watch in told:
-                self._wait_for_room(watch)
+            for watch in sent:
+                self._mark_slow(watch)
 
 
 def _nothing() -> None:

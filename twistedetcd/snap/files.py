@@ -72,7 +72,7 @@ class SnapshotFiles:
             except ValueError as error:
                 self._files.rename(path, f"{path}.broken")
                 self._log.warn(
-                    "Set the damaged snapshot {path} aside as {path}.broken: {error}", path=path, error=error
+                    "Renamed corrupt snapshot file {path} to {path}.broken: {error}", path=path, error=error
                 )
             else:
                 if self._sync:
@@ -91,7 +91,7 @@ class SnapshotFiles:
             file.close()
         envelope = decode_snapshot_envelope(content)
         if not envelope.crc or not envelope.data:
-            raise ValueError("it is empty")
+            raise ValueError("the snapshot file is empty")
         if crc32c(envelope.data) != envelope.crc:
             raise ValueError("the checksum does not match")
         return decode_snapshot(envelope.data)

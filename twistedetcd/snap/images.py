@@ -92,10 +92,10 @@ class Receiving:
 
     def write(self, chunk: bytes) -> None:
         """Append a chunk; raise `SnapshotImageError` if the snapshot would exceed ``bytes_max``."""
-        assert self._file is not None, "it is over"
+        assert self._file is not None, "the snapshot transfer has already ended"
         try:
             if self.size_bytes + len(chunk) > self._bytes_max:
-                raise SnapshotImageError(f"the image {self._path} is longer than {self._bytes_max} bytes")
+                raise SnapshotImageError(f"snapshot {self._path} is longer than {self._bytes_max} bytes")
             self._file.write(self.size_bytes, chunk)
         except BaseException:
             self.abort()
@@ -110,12 +110,12 @@ class Receiving:
             SnapshotImageError: The snapshot is corrupt, incomplete, or has the wrong index.
         """
         file = self._file
-        assert file is not None, "it is over"
+        assert file is not None, "the snapshot transfer has already ended"
         try:
             image = ImageFile(file)
             if image.consistent_index != self._index:
                 raise SnapshotImageError(
-                    f"the image {file.name} is of index {image.consistent_index}, not of {self._index}"
+                    f"snapshot {file.name} has index {image.consistent_index}, expected {self._index}"
                 )
             image.check()
             if self._sync:

@@ -32,7 +32,9 @@ def installing(view: IReadTransaction) -> int | None:
     if mark is None:
         return None
     if len(mark) != 8:
-        raise BackendError(f"the store is damaged: the mark of an installation has {len(mark)} bytes, not 8")
+        raise BackendError(
+            f"the database is corrupt: its snapshot install marker has {len(mark)} bytes, not 8"
+        )
     return int.from_bytes(mark, "big")
 
 
@@ -55,7 +57,9 @@ def install(
     batches = _batches(image.pairs(META), operations_max, bytes_max)
     meta = dict(next(batches, []))
     if next(batches, None) is not None:
-        raise SnapshotImageError(f"the image at {image.consistent_index} has too much in the bucket meta")
+        raise SnapshotImageError(
+            f"the bucket meta is too large in the snapshot at index {image.consistent_index}"
+        )
     backend.write({META: {INSTALLING: image.consistent_index.to_bytes(8, "big")}})
     yield
     for bucket in _buckets(backend):

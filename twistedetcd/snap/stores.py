@@ -72,7 +72,7 @@ class Images:
         """
         if index not in self._files.list():
             raise MemberError(
-                f"the store is half replaced, and the image at index {index} that it needs is not in "
+                f"cannot finish installing the database snapshot at index {index}: its file is missing from "
                 f"{self._directory}"
             )
         file = self._files.open(index)

@@ -20,7 +20,7 @@ class SegmentsFactory:
     """Creates and opens a `SegmentedWAL`."""
 
     name = "segments"
-    help = "Files of 16 MB in etcd's format."
+    help = "WAL segment files of 16 MB in etcd's format."
     options: ClassVar[dict[str, PluginOption]] = {}
 
     def exists(self, files: IFiles, directory: str) -> bool:

@@ -71,7 +71,7 @@ class SegmentedWAL:
         self._metadata = b""
         self._state = HardState()
         # Whether ``_state`` is newer than what was written.
-        self._state_owed = False
+        self._state_dirty = False
         # Set from open() until read_all().
         self._reading: WALReader | None = None
         self._busy = False
@@ -127,7 +127,7 @@ class SegmentedWAL:
 
     def read_all(self, applied_index: int = 0) -> Recovered:
         """Replay the WAL.  A torn tail is truncated after its segment has been backed up."""
-        assert self._reading is not None, "only once, and only after open"
+        assert self._reading is not None, "read_all() must be called once, after open()"
         self._reading.applied_index = applied_index
         try:
             recovered, tail = recover(
@@ -156,7 +156,7 @@ class SegmentedWAL:
         state_changed = False
         if state is not None and state != self._state:
             state_changed = state[:2] != self._state[:2]
-            self._state, self._state_owed = state, True
+            self._state, self._state_dirty = state, True
         if not entries and not state_changed:
             return succeed(None)
         frames = b""
@@ -164,7 +164,7 @@ class SegmentedWAL:
             self._last_index = entries[-1].index
             frames, self._crc = encode_records(self._crc, ENTRY, encode_entries(entries))
             self.entry_bytes += len(frames)
-        return self._write(frames + self._owed_state() if state_changed else frames)
+        return self._write(frames + self._take_state_frame() if state_changed else frames)
 
     def save_snapshot(
         self, index: int, term: int, conf_state: ConfState, state: HardState | None = None
@@ -175,8 +175,8 @@ class SegmentedWAL:
         self._last_index = max(self._last_index, index)
         frames, self._crc = encode_records(self._crc, SNAPSHOT, (data,))
         if state is not None and state != self._state:
-            self._state, self._state_owed = state, True
-        return self._write(frames + self._owed_state())
+            self._state, self._state_dirty = state, True
+        return self._write(frames + self._take_state_frame())
 
     def release_to(self, index: int) -> None:
         """Unlock the segments before the one that contains ``index``, so that they can be purged."""
@@ -191,7 +191,7 @@ class SegmentedWAL:
         if self._closed:
             return fail(self._closed_error())
         self._begin_writing()
-        return self._cut(None).addCallbacks(self._done, self._broke)
+        return self._cut(None).addCallbacks(self._done, self._write_failed)
 
     def purge(self, keep: int) -> Deferred[int]:
         """Delete released segments until ``keep`` segments remain; stop at one locked by another process."""
@@ -215,24 +215,24 @@ class SegmentedWAL:
         self._closed = True
         self._next.close()
         if not self._busy:
-            self._let_go()
+            self._close_files()
 
-    def _let_go(self) -> None:
+    def _close_files(self) -> None:
         try:
-            if self._state_owed:
-                self._segments[-1].file.write(self._offset, self._owed_state())
+            if self._state_dirty:
+                self._segments[-1].file.write(self._offset, self._take_state_frame())
         finally:
             while self._segments:
                 self._segments.pop().file.close()
 
     def _closed_error(self) -> WALClosedError:
-        return WALClosedError(f"The log in {self._directory} is closed")
+        return WALClosedError(f"The WAL in {self._directory} is closed")
 
-    def _owed_state(self) -> bytes:
+    def _take_state_frame(self) -> bytes:
         """Return the frame of the buffered hard state, if any, and mark it as written."""
-        if not self._state_owed:
+        if not self._state_dirty:
             return b""
-        self._state_owed = False
+        self._state_dirty = False
         frame, self._crc = encode_records(self._crc, STATE, (encode_hard_state(self._state),))
         return frame
 
@@ -245,7 +245,7 @@ class SegmentedWAL:
             try:
                 self._stored(self._store(file, offset, frames))
             except Exception:
-                return fail(self._broke(Failure()))
+                return fail(self._write_failed(Failure()))
             self._offset = offset + len(frames)
             if self._offset < self._segment_bytes:
                 self._done(None)
@@ -256,7 +256,7 @@ class SegmentedWAL:
             self._offset = offset + len(frames)
             if self._offset >= self._segment_bytes:
                 written.addCallback(self._cut)
-        return written.addCallbacks(self._done, self._broke)
+        return written.addCallbacks(self._done, self._write_failed)
 
     def _where(self) -> RunInThread | None:
         """Return the thread runner for the next fsync, or ``None`` to fsync in the calling thread."""
@@ -302,13 +302,13 @@ class SegmentedWAL:
     def _done(self, _: None) -> None:
         self._busy = False
         if self._closed:
-            self._let_go()
+            self._close_files()
 
-    def _broke(self, failure: Failure) -> Failure:
+    def _write_failed(self, failure: Failure) -> Failure:
         # The file's content is unknown after a failed write, so no further write is safe.
-        self._closed, self._busy, self._state_owed = True, False, False
+        self._closed, self._busy, self._state_dirty = True, False, False
         self._next.close()
-        self._let_go()
+        self._close_files()
         return failure
 
     def _cut(self, _: None) -> Deferred[None]:

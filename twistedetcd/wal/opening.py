@@ -100,9 +100,9 @@ def create_log(
         WALError: The directory already contains a WAL or unrelated files.
     """
     if exists(files, directory):
-        raise WALError(f"There is a log in {directory} already")
-    if strangers := [name for name in files.list(directory) if not _may_be_there(name)]:
-        raise WALError(f"The log directory {directory} holds another file: {strangers[0]}")
+        raise WALError(f"A WAL already exists in {directory}")
+    if unexpected := [name for name in files.list(directory) if not _is_ignorable(name)]:
+        raise WALError(f"The WAL directory {directory} must be empty, but contains {unexpected[0]}")
     abandoned = f"{os.path.normpath(directory)}.tmp"  # release 0.1.0 created the WAL here
     if exists(files, abandoned):
         files.remove_directory(abandoned)
@@ -133,7 +133,7 @@ def create_log(
     return Segment(name, file), Tail(len(head), crc)
 
 
-def _may_be_there(name: str) -> bool:
+def _is_ignorable(name: str) -> bool:
     """Return whether a file is temporary or system-created, and so allowed in a new WAL directory."""
     return name.endswith(".tmp") or name == "lost+found" or name.startswith(".")
 
@@ -191,7 +191,7 @@ def recover(
     if scanner.torn:
         copy = _cut_torn_end(files, directory, last.file, path, tail.offset)
         _log.warn(
-            "Cut the torn end of {path} at offset {offset}; a copy is in {copy}",
+            "Truncated a torn write in WAL segment {path} at offset {offset}; a backup is in {copy}",
             path=path,
             offset=tail.offset,
             copy=copy,

@@ -60,7 +60,7 @@ class WALReader:
         if self.metadata is None:
             raise scanner.corrupt("the segment ends before its metadata")
         if not self._snapshot_index and not self._snapshot_seen:
-            raise scanner.corrupt("the first segment ends before its first record of a snapshot")
+            raise scanner.corrupt("the first segment ends before its initial snapshot record")
         if scanner.stale:
             self._check_complete(scanner)
         self.crc = scanner.crc
@@ -79,12 +79,12 @@ class WALReader:
         index, term = self._snapshot_index, self._snapshot_term
         if not self._snapshot_seen:
             raise WALSnapshotError(
-                f"The log in {directory} has no record of the snapshot at index {index} of term {term}"
+                f"The WAL in {directory} has no record of the snapshot at index {index} of term {term}"
             )
         if index > self.hard_state.commit:
             # The snapshot's record was written, but not the hard state that commits its index.
             raise WALSnapshotError(
-                f"The log in {directory} is committed to index {self.hard_state.commit}, not to that of the "
+                f"The WAL in {directory} is committed to index {self.hard_state.commit}, which is before the "
                 f"snapshot at {index}"
             )
         left_out = None
@@ -111,7 +111,7 @@ class WALReader:
             self._take_state(decode_hard_state(data), data)
         elif kind == METADATA:
             if self.metadata is not None and self.metadata != data:
-                raise ValueError("the metadata is not that of the records before")
+                raise ValueError("the member metadata differs from that of earlier records")
             self.metadata = data
         elif kind == SNAPSHOT:
             self._take_snapshot(decode_snapshot_record(data))
@@ -123,7 +123,7 @@ class WALReader:
 
     def _take_state(self, state: HardState, data: bytes) -> None:
         if state.term < self.hard_state.term or encode_hard_state(state) != data:
-            raise ValueError(f"not a hard state that could follow term {self.hard_state.term}")
+            raise ValueError(f"invalid hard state after term {self.hard_state.term}")
         self.hard_state = state
 
     def _take_entry(self, entry: Entry) -> None:
@@ -142,7 +142,7 @@ class WALReader:
         if term > self.hard_state.term + _TERM_JUMP_MAX:
             raise ValueError(f"entry {index} has the term {term}, far above the one before it")
         if entry.type == EntryType.CONF_CHANGE and not entry.data:
-            raise ValueError(f"entry {index} changes the membership, but not how")
+            raise ValueError(f"entry {index} is a configuration change without data")
         if term > terms[-1][1]:
             terms.append((index, term))
         if index <= self._last_index:
@@ -157,20 +157,20 @@ class WALReader:
         self.entry_bytes += size
         self._held_bytes += size
         if self._held_bytes > 2 * self.applied_bytes:
-            self._leave_out()
+            self._trim_applied()
 
     def _replace_from(self, entry: Entry) -> None:
         """Drop the entries from ``entry.index`` on, which a new leader has overwritten."""
         entries, index = self.entries, entry.index
         place = index - entries[0].index
         if place >= 0 and entries[place] != entry and entries[place].term == entry.term:
-            raise ValueError(f"entry {index} is another than before, of the same term {entry.term}")
+            raise ValueError(f"entry {index} conflicts with an earlier entry of the same term {entry.term}")
         del entries[max(place, 0) :]
         self._held_bytes = sum([len(held.data) for held in entries])
         while self._changes and self._changes[-1].index >= index:
             self._changes.pop()
 
-    def _leave_out(self) -> None:
+    def _trim_applied(self) -> None:
         """Drop the oldest applied entries, but keep their membership changes."""
         entries, count = self.entries, 0
         while self._held_bytes > self.applied_bytes and entries[count].index < min(

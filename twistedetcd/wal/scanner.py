@@ -160,7 +160,7 @@ class RecordScanner:
             data = self._buffer[header.data_start : start + length]
             if header.kind == CRC:
                 if data or self.crc not in (None, header.crc):
-                    raise self.corrupt("the checksum does not continue the segment before")
+                    raise self.corrupt("the checksum does not match the end of the previous segment")
                 self.crc = header.crc
             else:
                 if self.crc is None or self.offset == 0:
@@ -173,9 +173,9 @@ class RecordScanner:
             yield header.kind, data
             self.offset += frame_bytes
             if header.kind == ENTRY:
-                yield from self._alike(len(data))
+                yield from self._same_size_entries(len(data))
 
-    def _alike(self, size: int) -> Iterator[tuple[int, bytes]]:
+    def _same_size_entries(self, size: int) -> Iterator[tuple[int, bytes]]:
         """
         Yield consecutive entries of ``size`` bytes: a fast path that compares headers instead of parsing.
         """
@@ -222,7 +222,7 @@ class RecordScanner:
         if field == 0:
             # A sector that was never written is zero up to its end.
             if any(self._read(self.offset, SECTOR_BYTES - self.offset % SECTOR_BYTES)):
-                self._end_stale("the length field is zero, and what follows it is not")
+                self._end_stale("the length field is zero but is followed by data")
             return None
         length = _parse_length(field)
         if length is None:

@@ -62,16 +62,16 @@ def segments_from(names: Iterable[SegmentName], index: int, directory: str) -> l
     """
     ordered = sorted(names)
     if not ordered:
-        raise WALError(f"There is no log in {directory}")
+        raise WALError(f"There is no WAL in {directory}")
     first = max((at for at, name in enumerate(ordered) if name.first_index <= index), default=None)
     if first is None:
         raise WALSnapshotError(
-            f"The log in {directory} begins at index {ordered[0].first_index}, after index {index}"
+            f"The WAL in {directory} begins at index {ordered[0].first_index}, after index {index}"
         )
     needed = ordered[first:]
     for name, following in pairwise(needed):
         if following.sequence != name.sequence + 1:
-            raise WALError(f"A segment is missing between {name} and {following} in {directory}")
+            raise WALError(f"A WAL segment is missing between {name} and {following} in {directory}")
     return needed
 
 
@@ -102,7 +102,7 @@ def lock_segment(file: IFile) -> None:
     try:
         file.lock()
     except BlockingIOError as error:
-        raise WALError(f"The log segment {file.name} is in use by another process") from error
+        raise WALError(f"The WAL segment {file.name} is in use by another process") from error
 
 
 def write_zeros(file: IFile, start: int, end: int, stopped: Callable[[], bool] = lambda: False) -> None:
@@ -158,7 +158,7 @@ class NextSegment:
 
     def prepare(self) -> None:
         """Start preallocating a segment.  `take` reports any failure."""
-        assert self.idle, "one at a time"
+        assert self.idle, "a segment is already being preallocated"
         self.idle = False
         path = os.path.join(self._directory, f"{self._count % 2}.tmp")
         self._count += 1
@@ -173,7 +173,7 @@ class NextSegment:
             WALClosedError: The WAL was closed first.
             OSError: Preallocation failed.
         """
-        assert self._waiter is None, "one taker at a time"
+        assert self._waiter is None, "take() is already waiting for a segment"
         result, self._result = self._result, None
         if result is None:
             self._waiter = Deferred()
@@ -188,7 +188,7 @@ class NextSegment:
         self._closed = True
         result, self._result = self._result, None
         if isinstance(result, Failure) or result is None:
-            self._answer(Failure(WALClosedError(f"The log in {self._directory} was closed")))
+            self._answer(Failure(WALClosedError(f"The WAL in {self._directory} was closed")))
         else:
             result.close()
 
@@ -219,9 +219,7 @@ class NextSegment:
             self._answer(file)
 
     def _failed(self, failure: Failure, path: str) -> None:
-        self._log.warn(
-            "The next log segment {path} could not be prepared: {error}", path=path, error=failure.value
-        )
+        self._log.warn("Failed to preallocate WAL segment {path}: {error}", path=path, error=failure.value)
         if self._waiter is None:
             self._result = failure
         else:

@@ -34,16 +34,16 @@ class ImageFile:
         self.page_bytes = meta.page_bytes
         self.size_bytes = meta.pages * meta.page_bytes
         if self.size_bytes > file.size():
-            raise self._unfit(f"is cut short: {file.size()} of {self.size_bytes} bytes are there")
+            raise self._invalid(f"is cut short: {file.size()} of {self.size_bytes} bytes are present")
         self._trees = Trees(file, meta)
         self._buckets: dict[bytes, bytes] = {}
         for name, value in self._trees.pairs(meta.root, BUCKET_FLAG):
             if len(self._buckets) == BUCKETS_MAX:
-                raise self._unfit(f"has more than {BUCKETS_MAX} buckets")
+                raise self._invalid(f"has more than {BUCKETS_MAX} buckets")
             self._buckets[name] = value
         for name in IMAGE_BUCKETS:
             if name not in self._buckets:
-                raise self._unfit(f"lacks the bucket {name.decode()}")
+                raise self._invalid(f"lacks the bucket {name.decode()}")
         self.buckets = list(self._buckets)
         self.consistent_index = self._consistent_index()
 
@@ -78,7 +78,7 @@ class ImageFile:
             else:
                 found.append(meta)
         if not found:
-            raise self._unfit(f"is of no use: its meta {reason}")
+            raise self._invalid(f"is invalid: its meta page {reason}")
         alike = [meta for meta in found if meta.page_bytes == found[0].page_bytes]
         return max(alike, key=lambda meta: meta.transaction)
 
@@ -86,9 +86,9 @@ class ImageFile:
         for key, value in self.pairs(META):
             if key == CONSISTENT_INDEX:
                 if len(value) != 8:
-                    raise self._unfit(f"has a consistent index of {len(value)} bytes, not 8")
+                    raise self._invalid(f"has a consistent index of {len(value)} bytes, not 8")
                 return int.from_bytes(value, "big")
         return 0
 
-    def _unfit(self, reason: str) -> SnapshotImageError:
-        return SnapshotImageError(f"the image {self._file.name} {reason}")
+    def _invalid(self, reason: str) -> SnapshotImageError:
+        return SnapshotImageError(f"database snapshot {self._file.name} {reason}")

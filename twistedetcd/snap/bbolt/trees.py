@@ -102,7 +102,7 @@ class Trees:
             raise self.damaged(where, "its leaf is cut short")
         _, flags, elements, _ = PAGE_HEADER.unpack_from(content)
         if flags != LEAF:
-            raise self.damaged(where, f"it is no leaf: its flags are {flags:#x}")
+            raise self.damaged(where, f"it is not a leaf: its flags are {flags:#x}")
         page = self._parsed(where, flags, elements, content, len(content), content)
         needed = HEADER_BYTES + ELEMENT_BYTES * elements + sum(page.fields[2::4]) + sum(page.fields[3::4])
         if needed != len(content):
@@ -113,7 +113,7 @@ class Trees:
         """Validate a leaf and yield its keys and values."""
         flags, positions, key_sizes, value_sizes = (page.fields[at::4] for at in range(4))
         if {*flags} - {flag}:
-            raise self.damaged(page.where, "what should be a value is a bucket, or the other way round")
+            raise self.damaged(page.where, "an element is a bucket instead of a value, or vice versa")
         if max(value_sizes, default=0) > VALUE_BYTES_MAX:
             raise self.damaged(page.where, f"a value has more than {VALUE_BYTES_MAX} bytes")
         sizes = [key_size + value_size for key_size, value_size in zip(key_sizes, value_sizes, strict=True)]
@@ -159,7 +159,7 @@ class Trees:
         expected = start - HEADER_BYTES
         for position, size in zip(positions, sizes, strict=True):
             if position != expected:
-                raise self.damaged(page.where, "its elements do not follow each other")
+                raise self.damaged(page.where, "its elements are not contiguous")
             expected += size - ELEMENT_BYTES
         if start + sum(sizes) > page.size_bytes:
             raise self.damaged(page.where, f"its elements need more than its {page.size_bytes} bytes")
@@ -210,7 +210,7 @@ class Trees:
         """Read exactly ``length`` bytes; raise `SnapshotImageError` if the file is truncated."""
         data = self._file.read(offset, length)
         if len(data) != length:
-            raise self.damaged(where, "the file ends in it")
+            raise self.damaged(where, "unexpected end of file")
         return data
 
     # Errors.
@@ -220,7 +220,7 @@ class Trees:
 
     def damaged(self, where: str, reason: str) -> SnapshotImageError:
         """Return the error to raise for a corrupt snapshot."""
-        return SnapshotImageError(f"the image {self._file.name} is damaged {where}: {reason}")
+        return SnapshotImageError(f"database snapshot {self._file.name} is damaged {where}: {reason}")
 
 
 class _Pieces:

@@ -48,7 +48,7 @@ class Image:
             while len(buffer) >= chunk_bytes:
                 yield bytes(buffer[:chunk_bytes])
                 del buffer[:chunk_bytes]
-        assert packing.next == self._pages, "a view never changes"
+        assert packing.next == self._pages, "the view changed while its snapshot was written"
         if buffer:
             yield bytes(buffer)
 
@@ -59,7 +59,7 @@ def measure(view: IReadTransaction, changes: Batch | None = None) -> Work[Image]
 
     The view must not contain a partially installed snapshot (see `twistedetcd.snap.install`).
     """
-    assert view.get(META, INSTALLING) is None, "half a store has no image"
+    assert view.get(META, INSTALLING) is None, "a database snapshot is partially installed"
     changed = {} if changes is None else changes
     packing = Packing(_FIRST)
     root = records = size = 0
@@ -87,16 +87,16 @@ def _changed(pairs: Iterator[Pair], changes: Mapping[bytes, bytes | None]) -> It
     waiting = sorted(changes.items(), reverse=True)
     for key, value in pairs:
         while waiting and waiting[-1][0] < key:
-            yield from _there(waiting.pop())
+            yield from _unless_deleted(waiting.pop())
         if waiting and waiting[-1][0] == key:
-            yield from _there(waiting.pop())
+            yield from _unless_deleted(waiting.pop())
         else:
             yield key, value
     for change in reversed(waiting):
-        yield from _there(change)
+        yield from _unless_deleted(change)
 
 
-def _there(change: tuple[bytes, bytes | None]) -> Iterator[Pair]:
+def _unless_deleted(change: tuple[bytes, bytes | None]) -> Iterator[Pair]:
     key, value = change
     if value is not None:
         yield key, value

@@ -20,7 +20,7 @@ from twistedetcd.snap.bbolt.writing import measure
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.util.work import finish
 
-_NAMED = re.compile(r"the image image (is damaged |is cut short: |is of no use: |lacks |has )[ -~]+")
+_NAMED = re.compile(r"database snapshot image (is damaged |is cut short: |is invalid: |lacks |has )[ -~]+")
 
 
 def fuzz_image(random: Random) -> str:
