@@ -16,8 +16,8 @@ endif
 
 # The test package, module or case to run.
 T ?= tests
-# Number of test processes. The default is one, because trial's workers hang when there is no test to run.
-JOBS ?=
+# Number of test processes: one more than the cores, since many tests wait for servers. JOBS= runs serially.
+JOBS ?= $(shell echo $$(($$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1)))
 # Extra arguments for run, bench, bench-raft, fuzz and simulate.
 ARGS ?=
 # Simulation steps per seed in `make fuzz-raft`.
@@ -56,7 +56,11 @@ help:
 run: $(VENV)/run.stamp
 	$(BIN)/twistedetcd $(ARGS)
 
+# trial --jobs hangs when there is no test to run, so a dry run checks the selection first.
 test: check tools
+	@if $(BIN)/python -m twisted.trial --dry-run $(T) 2>&1 | grep -E '^(Ran 0 tests|PASSED$$)' >/dev/null; then \
+	    echo 'No tests found in $(T).'; exit 1; \
+	fi
 	$(BIN)/python -m twisted.trial $(if $(JOBS),--jobs=$(JOBS)) $(T)
 
 test-long: export INTEROP_LONG = 1

@@ -6,12 +6,14 @@ The real etcd is 3.5, which pip can bring; what 3.6 does otherwise is a named ru
 
 from __future__ import annotations
 
+import fcntl
 import os
 import shutil
 import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 import unittest
 from collections.abc import Callable, Mapping, Sequence
@@ -54,22 +56,29 @@ def script(name: str) -> str:
 
 
 _given_ports: set[int] = set()
+_reservations = os.open(
+    Path(tempfile.gettempdir(), f"twistedetcd-test-ports-{os.getuid()}"), os.O_RDWR | os.O_CREAT, 0o600
+)
+
+
+def reserve_port(port: int) -> bool:
+    """Try to reserve a free loopback port until this process exits, by locking one byte of a shared file."""
+    with socket.socket() as one, suppress(OSError):
+        # Lock first: even a brief bind could make another worker's server fail to start.
+        if port not in _given_ports:
+            fcntl.lockf(_reservations, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
+            _given_ports.add(port)
+            one.bind(("127.0.0.1", port))
+            return True
+    return False
 
 
 def free_ports(count: int) -> list[int]:
-    """
-    Loopback ports that nobody listened on a moment ago, each of them given once: nobody may listen there yet.
-
-    They are below those that the system gives to connections, one of which might have a port first.
-    """
+    """Reserve ports below the ephemeral range, where no outgoing connection can take them."""
     ports: list[int] = []
     while len(ports) < count:
-        port = randrange(10_000, 32_000)
-        with socket.socket() as one, suppress(OSError):
-            one.bind(("127.0.0.1", port))
-            if port not in _given_ports:
-                _given_ports.add(port)
-                ports.append(port)
+        if reserve_port(port := randrange(10_000, 32_000)):
+            ports.append(port)
     return ports
 
 
