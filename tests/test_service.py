@@ -18,7 +18,7 @@ from unittest import mock
 import grpc  # type: ignore[import-untyped]
 from twisted.application.service import MultiService
 from twisted.internet import reactor as global_reactor
-from twisted.internet.defer import Deferred, gatherResults, inlineCallbacks
+from twisted.internet.defer import Deferred, DeferredQueue, gatherResults, inlineCallbacks
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.protocol import Protocol, connectionDone
@@ -57,9 +57,10 @@ from twistedetcd.pb.rpc_pb2 import (
     RangeRequest,
     RangeResponse,
 )
+from twistedetcd.protocols import yielding
 from twistedetcd.protocols.grpc.handlers import unary
+from twistedetcd.protocols.http1.client import UnreachedError
 from twistedetcd.protocols.tls.handshakes import SecureFactory
-from twistedetcd.protocols.yielding import GivingWay
 from twistedetcd.schema import LEASE
 from twistedetcd.service import EtcdService
 from twistedetcd.startup import clientports, disk
@@ -318,10 +319,58 @@ class LifeTests(ServiceCase):
     test_fifty_lives.timeout = 60  # type: ignore[attr-defined]
 
     @inlineCallbacks
-    def test_gives_way(self) -> Any:
-        """Between what others wait for and what nobody does, it lets others run."""
-        etcd = yield self.started()
-        self.assertIsInstance(etcd.client_ports[0].factory.turn._give_way, GivingWay)
+    def test_embedded_scheduling(self) -> Any:
+        """Only a standalone member polls for requests and yields the CPU."""
+        for standalone in (False, True):
+            self.patch(yielding, "standalone", standalone)
+            etcd = yield self.started()
+            turn = etcd.client_ports[0].factory.turn
+            with mock.patch("os.sched_yield") as sched_yield:
+                turn._give_way()
+            self.assertEqual((standalone, standalone), (turn._polls > 0, sched_yield.called))
+            yield etcd.stopService()
+
+    @inlineCallbacks
+    def test_restart_during_start(self) -> Any:
+        """A stop fails the unfinished start's ``ready``; a start right after it has its own, and serves."""
+        failures: list[Failure] = []
+        etcd = self.build("--fsync-in=thread", on_fatal=failures.append)
+        etcd.startService()
+        cancelled = self.assertFailure(etcd.ready, StoppedError)
+        stopped = etcd.stopService()
+        etcd.startService()
+        yield gatherResults([cancelled, stopped, etcd.ready])
+        yield etcd.client.put(b"a", b"1")
+        self.assertEqual((1, []), (len(etcd.client_ports), failures))
+
+    @inlineCallbacks
+    def test_restart_while_waiting(self) -> Any:
+        """A start that waits for a peer's response, the lock or an endpoint is cancelled and begins again."""
+        peers = "--initial-cluster=one=http://localhost:2380,b=http://127.0.0.1:1,c=http://127.0.0.1:2"
+        for owner, name, flags in (
+            (service.HTTPClient, "_get", (peers, "--initial-cluster-state=existing")),
+            (clientports.ClientPorts, "listen_at", ()),
+            (service, "deferLater", ()),
+        ):
+            if name == "deferLater":
+                yield self.started()
+            waits: DeferredQueue[Any] = DeferredQueue()
+
+            async def wait(*_: Any, waits: Any = waits) -> None:
+                reactor.callLater(0, waits.put, None)
+                await Deferred(lambda cancelled: cancelled.errback(UnreachedError()))
+
+            with mock.patch.object(owner, name, wait):
+                etcd = self.build(*flags, on_fatal=self.fail)
+                for _ in range(2):
+                    etcd.startService()
+                    yield waits.get()
+                    ready = etcd.ready
+                    self.assertNoResult(ready)
+                    stopped = etcd.stopService()
+                    self.failureResultOf(ready, StoppedError)
+                yield stopped
+            self.assertEqual([], etcd.client_ports)
 
     @inlineCallbacks
     def test_stopped_before_ready(self) -> Any:
@@ -352,9 +401,9 @@ class LifeTests(ServiceCase):
     def test_own_page_refused(self) -> None:
         """One that could never be reached, or is the member's, is refused by name."""
         for name in (b"/notes", b"a/b", "notes", b""):
-            self.assertRaisesRegex(ValueError, "one part of a path", self.build, pages={name: Resource()})
+            self.assertRaisesRegex(ValueError, "one path segment", self.build, pages={name: Resource()})
         self.assertRaisesRegex(
-            MemberError, "'health' itself", self.build(pages={b"health": Resource()}).startService
+            MemberError, "'health' is built in", self.build(pages={b"health": Resource()}).startService
         )
 
     @inlineCallbacks
@@ -487,7 +536,7 @@ class LifeTests(ServiceCase):
     @inlineCallbacks
     def test_idle_over_tls(self) -> Any:
         """A stop does not wait for the goodbye of a client that keeps its connection and does not read."""
-        self.patch(service, "request_timeout_seconds", lambda _: 1e6)  # so long calls may last
+        self.patch(clientports, "request_timeout_seconds", lambda _: 1e6)  # so long calls may last
         etcd = EtcdService(config_of(self.directory, "--auto-tls", scheme="https"), reactor)
         self.services.append(etcd)
         etcd.startService()
@@ -675,10 +724,10 @@ class FsyncTests(ServiceCase):
             [event] = [event for event in events if "place" in event]
             self.assertEqual((place, round(seconds * 1000, 3)), (event["place"], event["milliseconds"]))
             wal: Any = etcd.member.node.wal
+            worker = etcd._children.getServiceNamed("worker")
             for running in (0, 1):
-                self.patch(etcd, "_running", running)
-                self.assertEqual(place == thread or running > 0, wal._where() is not None)
-            etcd._running = 0
+                with mock.patch.object(worker, "in_flight", running):
+                    self.assertEqual(place == thread or running > 0, wal._where() is not None)
             yield etcd.stopService()
 
     @inlineCallbacks
@@ -1058,7 +1107,7 @@ class RefusalTests(ServiceCase):
                 yield etcd.stopService()
             said = [formatEvent(event) for event in events if event["log_level"] >= LogLevel.warn]
             reason = "" if faults else ": [Errno 5] Input/output error"
-            self.assertEqual([f"Something could not be closed{reason}"], said)
+            self.assertEqual([f"failed to close a resource{reason}"], said)
             self.assertEqual(faults, len(self.flushLoggedErrors(ValueError)))
 
 
@@ -1078,9 +1127,7 @@ class InUseTests(ServiceCase):
             yield deferLater(reactor, 0.05)
         self.assertFalse(etcd.ready.called)
         [said] = [text for text in map(formatEvent, events) if "still in use" in text]
-        self.assertRegex(
-            said, "^The data is still in use, the start waits for its end: .*/member/.* in use by "
-        )
+        self.assertRegex(said, "^data directory is still in use; waiting: .*/member/.* in use by ")
         return etcd
 
     @inlineCallbacks

@@ -198,6 +198,7 @@ class ProcessTests(TapCase):
         self.patch(atexit, "register", ended.append)
         self.patch(reactor, "callWhenRunning", lambda stop: stop())
         self.patch(reactor, "stop", lambda: ended.append("stop"))
+        self.patch(tap.yielding, "standalone", False)
         for name in ("print_threads", "go_on"):
             self.patch(tap, name, lambda: None)
         self.addCleanup(signal.signal, signal.SIGINT, signal.getsignal(signal.SIGINT))

@@ -1,8 +1,8 @@
 """
-service: a ``Config`` becomes the tree of Twisted services that is a member.
+`EtcdService` runs one member as a Twisted service.
 
-It brings reactor, threads, sockets and the machine's files; `twistedetcd.startup.assembly` puts together the
-member that runs on them.  Nothing is opened before `EtcdService.startService`, since twistd forks before it.
+It supplies the reactor, threads, sockets and files, on which `twistedetcd.startup.assembly` builds the
+member.  Nothing is opened before `EtcdService.startService`, because twistd forks first.
 """
 
 from __future__ import annotations
@@ -12,23 +12,18 @@ import random
 import time
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
+from enum import Enum, auto
 from functools import partial
 from socket import socket
-from threading import Thread
 from types import MappingProxyType
 from typing import IO, Any
 
-from twisted.application.service import MultiService
-from twisted.internet.defer import CancelledError, Deferred, DeferredList, maybeDeferred
-from twisted.internet.interfaces import (
-    IListeningPort,
-    IResolver,
-)
+from twisted.application.service import MultiService, Service
+from twisted.internet.defer import Deferred, DeferredList, succeed
+from twisted.internet.interfaces import IListeningPort, IResolver
 from twisted.internet.task import deferLater
-from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.failure import Failure
-from twisted.python.threadpool import ThreadPool
 from twisted.web.resource import IResource
 
 from twistedetcd import __version__
@@ -42,17 +37,17 @@ from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
 from twistedetcd.files.descriptors import DescriptorWatch
 from twistedetcd.files.local import LocalFiles
-from twistedetcd.interfaces import ICallLink, IHTTPCarrier, IPeerTransport, RunInThread
+from twistedetcd.interfaces import ICallLink, IHTTPCarrier, IPeerTransport
 from twistedetcd.peers.choice import OnOtherClock, open_transport
 from twistedetcd.peers.tcp import TCPNetwork
+from twistedetcd.protocols import yielding
 from twistedetcd.protocols.grpc.calls import Method
-from twistedetcd.protocols.http1.client import HTTPClient
-from twistedetcd.protocols.yielding import GivingWay
+from twistedetcd.protocols.http1.client import HTTPClient, Page
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.sockets.discovery import discover, system_resolver
 from twistedetcd.sockets.security import make_certificates
 from twistedetcd.startup.advertising import default_host, with_address
-from twistedetcd.startup.assembly import Assembly, request_timeout_seconds
+from twistedetcd.startup.assembly import Assembly
 from twistedetcd.startup.backend_selection import Replacement, open_backend, remove_others
 from twistedetcd.startup.clientports import ClientPorts, connections_max
 from twistedetcd.startup.disk import in_use, log_options
@@ -61,45 +56,53 @@ from twistedetcd.startup.host import Host
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.startup.joining import enter, must_ask
 from twistedetcd.startup.registry import register, registry_dialer
+from twistedetcd.startup.services import ThreadPoolService, TracingService
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.monotonic import steady
 
-IN_USE_POLL_SECONDS = 0.1  # how often to look whether another process still has the data
+IN_USE_POLL_SECONDS = 0.1  # interval between attempts to lock the data directory
 MEGABYTE = 1 << 20
-LONE_POLLS = 64  # turns of the reactor that find nothing to do, some 15 µs each
+BUSY_POLLS = 64  # idle reactor iterations, about 15 µs each
 _CPUS = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 HASHERS = max(1, _CPUS - 1)  # bcrypt threads; one CPU is left to the reactor
 
 
+class _State(Enum):
+    STOPPED = auto()
+    STARTING = auto()
+    STARTED = auto()  # ``ready`` has fired, possibly with a failure
+    STOPPING = auto()
+    RESTARTING = auto()  # stopping, with a start queued
+
+
 class EtcdService(MultiService):
     """
-    One member, to be put under any `MultiService` or run by twistd.
+    One etcd member, to be added to any `MultiService` or run by twistd.
 
-    If another process, or another member of this one, still has its data, it starts once that has ended.  If
-    it is started while it stops, it starts after that.
+    If the data directory is locked, startup waits for the lock.  A stop cancels an unfinished start, and a
+    start waits for an unfinished stop.
 
-    Stop it before the process ends: clients hear of it, and the next start has less to do.  A process that
-    ends without that is not kept alive by its threads, and nothing that was acknowledged is lost.
+    Stop the service before the process exits, so that clients are notified and the next start is faster.
+    Exiting without that loses no acknowledged write, and the member's threads do not block the exit.
 
     Args:
-        config: The member's.
-        reactor: The reactor to run on; the global one if not given.  Whatever clock it has, the member's
-            timers use the monotonic one.
-        on_fatal: Called with the failure when the member had to stop by itself.
-        transport: Makes the peer transport, if not the one that ``--peer-transport`` names.  Called for each
-            start; the transport runs on the same reactor, and its times are in seconds of that one's clock.
-        joined: Its place in the cluster that it joins, if the members of that are not to be asked for it.
-        resolver: Where ``--discovery-srv`` is looked up; the system's name servers if not given.
-        call_links: Make links of the chain around each call, see `twistedetcd.interfaces.ICallLink`; each is
-            called with the member, and with what tells who calls.
-        methods: gRPC methods of your own for the client port, by path; see ``docs/grpc.md``.
-        pages: Resources of `twisted.web` for it, by the first part of their path, such as ``b"notes"``.
-        endpoints: Further places to serve clients, as Twisted describes them, such as
-            ``systemd:domain=INET:name=etcd`` for a socket that systemd has opened.
+        config: The member's configuration.
+        reactor: Defaults to the global reactor.  The member's timers always use the monotonic clock.
+        on_fatal: Called with the failure if the member stops because of an error.
+        transport: Creates the peer transport at each start, overriding ``--peer-transport``.  The transport
+            must use ``reactor`` and report times by its clock.
+        joined: The member's identity in the cluster that it joins; by default it is fetched from the peers.
+        resolver: Resolves ``--discovery-srv``; defaults to the system's name servers.
+        call_links: Factories of interceptors (`twistedetcd.interfaces.ICallLink`).  Each is called with the
+            member and the object that identifies callers.
+        methods: Additional gRPC methods for the client port, by path; see ``docs/grpc.md``.
+        pages: Additional `twisted.web` resources, by first path segment, such as ``b"notes"``.
+        endpoints: Additional client listeners as Twisted endpoint strings, such as
+            ``systemd:domain=INET:name=etcd`` for socket activation.
 
     Attributes:
-        ready: Fires when clients can be served; fails with what prevented that after `startService` had
-            returned, `StoppedError` included.  A new one for each start.
+        ready: Fires when the member serves clients.  Fails with any startup error that `startService` did not
+            raise, or with `StoppedError`.  Each start has a new one.
         on_waiting: Called before each startup step that can wait indefinitely, with what it waits for:
             ``"discovery"``, ``"lock"`` or ``"quorum"``.  The member has not opened client or peer ports yet.
     """
@@ -123,7 +126,7 @@ class EtcdService(MultiService):
         self._config = config
         self._given = reactor
         self._reactor: Any = None
-        """What it runs on, from start to stop: the given reactor, or a steady view of it."""
+        """The given reactor, or a view of it with monotonic timers."""
         self._end_reactor: Callable[[], None] = lambda: None
         self._on_fatal = on_fatal
         self._transport = transport
@@ -133,19 +136,19 @@ class EtcdService(MultiService):
         self._own_methods = methods
         for name in pages:
             if not isinstance(name, bytes) or not name or b"/" in name:
-                raise ValueError(f"a page's name is one part of a path, such as b'notes', and not {name!r}")
+                raise ValueError(f"a key of pages must be one path segment, such as b'notes', not {name!r}")
         self._own_pages = pages
         self._endpoints = endpoints
         self._member: EtcdServer | None = None
-        self._entering: Deferred[Any] | None = None
+        self._state = _State.STOPPED
+        self._starting: Deferred[None] | None = None
+        self._stop_waiters: list[Deferred[None]] = []
+        self._children = MultiService()
+        """Listeners, thread pools and tracing.  They outlive any children that the application adds."""
         self._closers: list[Callable[[], object]] = []
         self._clients: dict[str, EtcdClient] = {}
         self._ports: ClientPorts | None = None
-        self._kept_ports: list[socket] = []
-        self._send_last_spans: Callable[[], Deferred[None] | None] = lambda: None
-        self._running = 0  # pieces of work under way in the worker threads, all of which access files
-        self._stopping: list[Deferred[Any]] | None = None
-        """What else fires once the stop under way is over; ``None`` if there is none."""
+        self._reserved_ports: list[socket] = []
         self.ready: Deferred[None] = Deferred()
         self.on_waiting: Callable[[str], None] = lambda _: None
 
@@ -157,18 +160,18 @@ class EtcdService(MultiService):
 
     @property
     def client(self) -> EtcdClient:
-        """A client of the running member, in its process, without a socket; it may do all that root may."""
+        """An in-process client of the running member, with root permissions."""
         return self.client_of(ROOT)
 
     def client_of(self, user: str) -> EtcdClient:
         """
-        The same with the rights of a user, who need not log in.
+        Return an in-process client with the permissions of ``user``; no password is needed.
 
         Raises:
-            StoppedError: The member does not run.
+            StoppedError: The member is not running.
         """
         if self._member is None:
-            raise StoppedError("the member does not run: wait for the service's ready")
+            raise StoppedError("the member is not running; start the service and wait for its ready Deferred")
         if user not in self._clients:
             channel = InProcessChannel(self._methods, self._reactor, user, self._direct)
             self._clients[user] = EtcdClient(channel, self._reactor)
@@ -176,123 +179,134 @@ class EtcdService(MultiService):
 
     @property
     def client_urls(self) -> tuple[str, ...]:
-        """Where it serves clients, as it tells others; port 0 has become the real one once it is ready."""
+        """The advertised client URLs; port 0 is replaced by the actual port once the member is ready."""
         return self._config.advertise_client_urls
 
     @property
     def client_ports(self) -> list[IListeningPort]:
-        """Where it listens for clients."""
+        """The listening client ports."""
         return [] if self._ports is None else list(self._ports.open)
 
     def startService(self) -> None:
         """
-        Open everything and begin.
+        Start the member; `ready` fires when it serves clients.  Nothing stays open if this raises.
 
         Raises:
-            MemberRemovedError: The member was removed from its cluster, and knows it; nothing stays open.
-            MemberError: The member cannot start; the text is one sentence, and nothing stays open.
+            MemberRemovedError: The member has been removed from its cluster.
+            MemberError: The member cannot start.
         """
-        if self.running:
+        if self._state not in (_State.STOPPED, _State.STOPPING):
             return
-        if self._stopping is not None:
-            super().startService()  # it begins once the stop is over
-            if self.ready.called:
-                self.ready = Deferred()
+        if self.ready.called or self._starting is not None:
+            self.ready = Deferred()
+        if self._state is _State.STOPPING:
+            self._state = _State.RESTARTING
+            Service.startService(self)
             return
         if self._given is None:
             from twisted.internet import reactor
 
             self._given = reactor
-        self._say("starting an etcd server", etcd_version=ETCD_VERSION, twistedetcd_version=__version__)
+        self._announce("starting an etcd server", etcd_version=ETCD_VERSION, twistedetcd_version=__version__)
         try:
             make_certificates(self._config, datetime.now(UTC))
         except OSError as error:
             raise MemberError(str(error)) from error
-        if self.ready.called:  # it failed before anything was opened
-            self.ready = Deferred()
-        asks = self._joined is None and must_ask(self._config, LocalFiles())
+        discovers = self._joined is None and must_ask(self._config, LocalFiles())
         self._reactor, self._end_reactor = steady(self._given)
-        if asks:
-            self._entering = Deferred.fromCoroutine(self._enter())
-            started = self._entering.addCallback(self._entered)
-        else:
-            started = self._open(self._joined)
+        opened = None if discovers else self._try_open(self._joined)
+        self._state = _State.STARTING
         super().startService()
-        started.addCallback(lambda _: Deferred.fromCoroutine(self._listen()))
-        started.addCallbacks(self.ready.callback, self._not_started)
+        self._starting = Deferred.fromCoroutine(self._start(opened))
+        self._starting.addBoth(self._start_ended, self.ready)
 
-    def _start_late(self) -> None:
-        """Start, since that was asked for during a stop."""
-        self.running = 0  # as it is when a start begins
-        try:
-            self.startService()
-        except (MemberError, MemberRemovedError):
-            self._fatal(Failure())
-            self.ready.errback()
-
-    async def _enter(self) -> JoinInfo | None:
-        """Ask the machine, DNS and the other members for what must be known before anything is opened."""
-        self._config = with_address(self._config, default_host)
-        try:
-            if self._config.discovery_srv:
-                told = len(self._config.warnings)
-                self._config = await discover(self._config, self._resolver or system_resolver(self._reactor))
-                for warning in self._config.warnings[told:]:
-                    self._log.warn("{reason}", reason=warning)
-            if self._config.discovery_token:
-                self.on_waiting("discovery")
-                dial = registry_dialer(self._config, self._reactor).connect
-                self._config = await register(self._config, dial, self._reactor)
-            pages = HTTPClient(self._reactor, TCPNetwork(self._config, self._reactor).endpoint)
-            return await enter(self._config, pages.get, self._reactor)
-        finally:
-            if self._entering is not None and not self.running:
-                raise StoppedError  # and not what it looks like: that nobody has answered
-
-    def _entered(self, entrance: JoinInfo | None) -> Deferred[None]:
-        self._entering = None
-        return self._open(entrance)
-
-    def _open(self, entrance: JoinInfo | None) -> Deferred[None]:
-        started = self._try(entrance)
-        if isinstance(started, Deferred):
-            return started
-        self._log.warn("The data is still in use, the start waits for its end: {reason}", reason=str(started))
-        self.on_waiting("lock")
-        self._entering = Deferred.fromCoroutine(self._take_over(entrance))
-        return self._entering
-
-    async def _take_over(self, entrance: JoinInfo | None) -> None:
-        """Try again until nobody else has the data."""
-        started: Deferred[None] | MemberError | None = None
-        while not isinstance(started, Deferred):
+    async def _start(self, opened: Deferred[None] | MemberError | None) -> None:
+        """Wait for discovery, the data directory's lock and a quorum, then open the client ports."""
+        joined = self._joined
+        if opened is None:
+            joined = await self._discover()
+            self._check_starting()
+            opened = self._try_open(joined)
+        if isinstance(opened, MemberError):
+            self._log.warn("data directory is still in use; waiting: {reason}", reason=str(opened))
+            self.on_waiting("lock")
+        while isinstance(opened, MemberError):
             await deferLater(self._reactor, IN_USE_POLL_SECONDS)
-            started = self._try(entrance)
-        self._entering = None
-        await started
+            opened = self._try_open(joined)
+        quorum: Deferred[None] = Deferred()  # shields the member from cancellation
+        opened.chainDeferred(quorum)
+        await quorum
+        await self._listen()
 
-    def _try(self, entrance: JoinInfo | None) -> Deferred[None] | MemberError:
-        """Open everything, and return when clients can be served; or the refusal, if the data is in use."""
+    def _check_starting(self) -> None:
+        """Abort a cancelled start; discovery mistakes a cancelled request for an unreachable peer."""
+        if self._state is not _State.STARTING:
+            raise StoppedError
+
+    def _start_ended(self, failure: Failure | None, ready: Deferred[None]) -> None:
+        self._starting = None
+        if self._state is not _State.STARTING:
+            ready.errback(StoppedError())
+            return
+        self._state = _State.STARTED
+        if failure is None:
+            ready.callback(None)
+            return
+        if self._member is None:
+            self._end_reactor()
+        if not failure.check(StoppedError):
+            self._fatal(failure)
+        ready.errback(failure)
+
+    async def _discover(self) -> JoinInfo | None:
+        """Complete the configuration from the host, DNS and the discovery service, then query the peers."""
+        self._config = with_address(self._config, default_host)
+        if self._config.discovery_srv:
+            logged = len(self._config.warnings)
+            self._config = await discover(self._config, self._resolver or system_resolver(self._reactor))
+            for warning in self._config.warnings[logged:]:
+                self._log.warn("{reason}", reason=warning)
+        if self._config.discovery_token:
+            self.on_waiting("discovery")
+            dial = registry_dialer(self._config, self._reactor).connect
+            self._config = await register(self._config, dial, self._reactor)
+        http = HTTPClient(self._reactor, TCPNetwork(self._config, self._reactor).endpoint)
+
+        async def get(url: str) -> Page:
+            try:
+                return await http.get(url)
+            finally:
+                self._check_starting()
+
+        return await enter(self._config, get, self._reactor)
+
+    def _try_open(self, joined: JoinInfo | None) -> Deferred[None] | MemberError:
+        """Open the member and return a Deferred for its readiness, or the error if its data is locked."""
         try:
-            return self._start(entrance)
+            return self._open(joined)
         except BaseException as error:
             self._close()
             if isinstance(error, MemberError) and in_use(error):
                 return error
-            self._leave_reactor()
+            self._end_reactor()
             if isinstance(error, OSError):
                 raise MemberError(str(error)) from error
             raise
 
-    def _start(self, entrance: JoinInfo | None) -> Deferred[None]:
-        self._config, self._kept_ports = with_free_ports(self._config)
-        self._closers += [one.close for one in self._kept_ports]
+    def _open(self, joined: JoinInfo | None) -> Deferred[None]:
+        self._children.startService()  # each child now starts when it is added
+        self._config, self._reserved_ports = with_free_ports(self._config)
+        self._closers += [one.close for one in self._reserved_ports]
         config, clock = self._config, self._reactor
         most = connections_max()
-        writer = self._thread_pool("writer", 1)
-        worker = self._counted(self._thread_pool("worker", 2))
-        syncer = self._thread_pool("syncer", 1)
+        worker = self._thread_pool("worker", 2)  # all of its jobs access files
+        sync = self._thread_pool("syncer", 1).run
         measured = [CallTimes(clock.seconds)] if config.metrics == "extensive" else []
+        interceptors: list[ICallLink] = [*measured]
+        if config.enable_distributed_tracing:
+            tracing = TracingService(clock, config)
+            tracing.setServiceParent(self._children)
+            interceptors.insert(0, tracing.interceptor)
         files = LocalFiles()
         transport = self._open_transport()
         host = Host(
@@ -304,22 +318,22 @@ class EtcdService(MultiService):
                 config.backend,
                 free_bytes_max=config.bootstrap_defrag_threshold_megabytes * MEGABYTE,
             ),
-            log_options=lambda directory, engine_busy: log_options(
-                config, files, clock, worker, syncer, lambda: self._running > 0 or engine_busy(), directory
+            log_options=lambda directory, busy: log_options(
+                config, files, clock, worker.run, sync, lambda: worker.in_flight > 0 or busy(), directory
             ),
             replacement=partial(Replacement, config.backend),
-            run_in_writer=writer,
-            run_in_worker=worker,
+            run_in_writer=self._thread_pool("writer", 1).run,
+            run_in_worker=worker.run,
             draw=random.SystemRandom().randrange,
             jitter=random.random,
             transport=transport,
-            joined=entrance,
+            joined=joined,
             failed=self._fatal,
-            run_in_hasher=self._thread_pool("hasher", HASHERS),
+            run_in_hasher=self._thread_pool("hasher", HASHERS).run,
             audit=self._audit_log(),
-            call_links=[*(partial(_same, one) for one in (*self._trace(), *measured)), *self._call_links],
-            busy_polls=LONE_POLLS,
-            give_way=GivingWay(),
+            call_links=[*(partial(_constant, one) for one in interceptors), *self._call_links],
+            busy_polls=BUSY_POLLS if yielding.standalone else 0,
+            give_way=yielding.GivingWay(),
         )
         assembly = Assembly(config, host, self._closers)
         remove_others(os.path.join(config.data_dir, "member", "snap"))
@@ -332,6 +346,7 @@ class EtcdService(MultiService):
         if IHTTPCarrier.providedBy(transport):
             transport.http = peer_site(member, clock)
         self._ports = ClientPorts(clock, config, assembly, most, measured, self._own_methods, self._own_pages)
+        self._ports.setServiceParent(self._children)
         self.on_waiting("quorum")
         return assembly.start()
 
@@ -347,25 +362,6 @@ class EtcdService(MultiService):
         self._closers.append(log.close)
         return log
 
-    def _trace(self) -> list[ICallLink]:
-        """The link that traces calls, if there is to be one."""
-        config = self._config
-        if not config.enable_distributed_tracing:
-            return []
-        try:
-            from twistedetcd.api.interceptors.spans import Collector, SpanQueue
-            from twistedetcd.api.interceptors.tracing import Tracing, tracer_of
-        except ModuleNotFoundError as error:
-            what = "--enable-distributed-tracing needs OpenTelemetry: pip install 'twistedetcd[tracing]'"
-            raise MemberError(what) from error
-        run_in_sender = self._thread_pool("span sender", 1)
-        collector = Collector(config.distributed_tracing_address)
-        self._closers.append(collector.close)
-        spans = SpanQueue(collector.export, self._reactor, run_in_sender)
-        self._closers.append(spans.close)
-        self._send_last_spans = spans.finish
-        return [Tracing(tracer_of(config, spans))]
-
     def _open_transport(self) -> IPeerTransport:
         if self._transport is None:
             return open_transport(self._config, self._reactor)
@@ -374,30 +370,17 @@ class EtcdService(MultiService):
             return transport
         return OnOtherClock(transport, self._given.seconds, self._reactor.seconds)
 
-    def _thread_pool(self, name: str, threads: int) -> RunInThread:
-        pool = ThreadPool(minthreads=0, maxthreads=threads, name=f"twistedetcd {name}")
-        pool.threadFactory = partial(Thread, daemon=True)  # type: ignore[assignment]
-        pool.start()
-        self._closers.append(pool.stop)
-        return lambda work: deferToThreadPool(self._reactor, pool, work)
+    def _thread_pool(self, name: str, threads: int) -> ThreadPoolService:
+        pool = ThreadPoolService(self._reactor, name, threads)
+        pool.setServiceParent(self._children)
+        return pool
 
-    def _counted(self, run: RunInThread) -> RunInThread:
-        def run_counted(work: Callable[[], Any]) -> Deferred[Any]:
-            self._running += 1
-            return run(work).addBoth(self._ran)
-
-        return run_counted
-
-    def _ran(self, result: Any) -> Any:
-        self._running -= 1
-        return result
-
-    def _say(self, words: str, **details: str) -> None:
-        """Log a step of the member's life, with what tells which member it is."""
+    def _announce(self, message: str, **details: str) -> None:
+        """Log a lifecycle event with the fields that identify the member."""
         config = self._config
         log_event(
             self._log.info,
-            words,
+            message,
             **details,
             name=config.name,
             data_dir=config.data_dir,
@@ -408,104 +391,89 @@ class EtcdService(MultiService):
         )
 
     async def _listen(self) -> None:
-        assert self._ports is not None, "the member was put together"
-        self._ports.listen(self._kept_ports)
+        assert self._ports is not None, "the member is open"
+        self._ports.listen(self._reserved_ports)
         await self._ports.listen_at(self._endpoints)
 
-    def _not_started(self, failure: Failure) -> None:
-        self._entering = None
-        if self._member is None:
-            self._leave_reactor()
-        if failure.check(CancelledError):
-            failure = Failure(StoppedError())  # stopped while other members were asked
-        if not failure.check(StoppedError):
-            self._fatal(failure)
-        self.ready.errback(failure)
-
     def _fatal(self, failure: Failure) -> None:
-        if failure.check(MemberError, OSError, MemberRemovedError):
-            self._log.critical("The member stops: {reason}", reason=failure.getErrorMessage())
-        else:
-            self._log.failure("What stops the member was not expected", failure)
-            self._log.critical("The member stops: {reason}", reason=failure.getErrorMessage())
+        if not failure.check(MemberError, OSError, MemberRemovedError):
+            self._log.failure("the member failed unexpectedly", failure)
+        self._log.critical("The member stops: {reason}", reason=failure.getErrorMessage())
         if self._on_fatal is not None:
             self._on_fatal(failure)
 
     def stopService(self) -> Deferred[Any]:
-        """Stop listening, let calls in progress finish, commit, close.  Fires when nothing is left."""
-        if self._stopping is not None:
-            return self._stop_again(self._stopping)
-        self._stopping = []
-        self._say("closing etcd server")
+        """Stop listening, let calls in flight finish, and commit.  Fires when everything is closed."""
+        if self._state is _State.STOPPED:
+            return succeed(None)
+        previous, self._state = self._state, _State.STOPPING
+        if previous in (_State.STARTING, _State.STARTED):
+            return Deferred.fromCoroutine(self._stop()).addBoth(self._stop_ended)
+        stopped: Deferred[None] = Deferred()
+        self._stop_waiters.append(stopped)
+        if previous is _State.RESTARTING:
+            Service.stopService(self)
+            self.ready.errback(StoppedError())
+        return stopped
+
+    async def _stop(self) -> None:
+        self._announce("closing etcd server")
         if self._member is not None:
             self._member.clustering.peers.leave()
-        stopping = maybeDeferred(super().stopService)
-        if self._entering is not None:
-            self._entering.cancel()
+        application_children = super().stopService()
+        if (starting := self._starting) is not None:
+            starting.cancel()
+            await starting
+        await application_children
         if self._member is not None and self._ports is not None:
-            member, ports = self._member, self._ports
-            stopping.addCallback(lambda _: self._close_clients())
-            stopping.addCallback(lambda _: ports.stop())
-            stopping.addCallback(lambda _: member.streams.end_all(StoppedError()))
-            stopping.addCallback(lambda _: ports.drain(request_timeout_seconds(self._config)))
-            stopping.addCallback(lambda _: member.stop())
-            stopping.addCallback(lambda _: self._send_last_spans())
-            stopping.addBoth(self._closed)
-        return stopping.addCallback(self._stopped).addBoth(self._over)
+            try:
+                await self._close_clients()
+                await self._ports.disownServiceParent()
+                await self._member.stop()
+            finally:
+                await self._close()
+                if self.ready.called:
+                    self.ready = Deferred()
+                # Results that the threads have queued may hold files to close, so let them arrive first.
+                delivered: Deferred[None] = Deferred()
+                self._reactor.callFromThread(delivered.callback, None)
+                await delivered
+        self._announce("closed etcd server")
 
-    def _stop_again(self, stopping: list[Deferred[Any]]) -> Deferred[Any]:
-        """Stop while a stop is under way, and perhaps a start waits for its end."""
-        if self.running:
-            super().stopService()
-            self.ready.errback(StoppedError())
-        stopping.append(Deferred())
-        return stopping[-1]
-
-    def _over(self, result: Any) -> Any:
-        others, self._stopping = self._stopping or [], None
-        if self.running:
-            self._start_late()
-        for stopped in others:
+    def _stop_ended(self, result: Any) -> Any:
+        self._end_reactor()
+        previous, self._state = self._state, _State.STOPPED
+        waiters, self._stop_waiters = self._stop_waiters, []
+        if previous is _State.RESTARTING:
+            Service.stopService(self)  # ``running`` stays false if the start fails
+            try:
+                self.startService()
+            except Exception:
+                self._fatal(Failure())
+                self.ready.errback()
+        for stopped in waiters:
             stopped.callback(None)
         return result
 
-    def _stopped(self, result: Any) -> Any:
-        self._say("closed etcd server")
-        return result
-
     def _close_clients(self) -> Deferred[Any]:
-        """Close those within the process, which have leases that others may wait for."""
+        """Close the in-process clients, releasing leases that other clients may be waiting for."""
         clients, self._clients = self._clients, {}
         return DeferredList([client.close() for client in clients.values()])
 
-    def _closed(self, result: Any) -> Any:
-        self._close()
-        if self.ready.called:
-            self.ready = Deferred()
-        # The threads' last results are on their way, and may bring a file to be closed: let them come first.
-        closed: Deferred[Any] = Deferred()
-        self._reactor.callFromThread(closed.callback, result)
-        return closed.addBoth(self._leave_reactor)
-
-    def _leave_reactor(self, result: Any = None) -> Any:
-        self._end_reactor()
-        return result
-
-    def _close(self) -> None:
-        """Close what was opened, the last first."""
+    def _close(self) -> Any:
+        """Close resources in reverse order of opening, then stop the child services."""
         self._close_clients()
-        if self._ports is not None:
-            self._ports.stop()  # if it could not start
         self._member = None
         while self._closers:
             try:
                 self._closers.pop()()
             except (OSError, MemberError) as error:
-                self._log.warn("Something could not be closed: {reason}", reason=str(error))
+                self._log.warn("failed to close a resource: {reason}", reason=str(error))
             except Exception:
-                self._log.failure("Something could not be closed")
+                self._log.failure("failed to close a resource")
+        children, self._children = self._children, MultiService()
+        return children.stopService()
 
 
-def _same(link: ICallLink, member: EtcdServer, identity: Identity) -> ICallLink:
-    """Make a link that needs to know neither."""
-    return link
+def _constant(interceptor: ICallLink, member: EtcdServer, identity: Identity) -> ICallLink:
+    return interceptor

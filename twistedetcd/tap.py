@@ -41,10 +41,12 @@ from twistedetcd.cli.notify import Notifier
 from twistedetcd.cli.tcp_proxy import GatewayConfig, GatewayService, parse_gateway
 from twistedetcd.config import Answered, Config, parse
 from twistedetcd.errors import ConfigError, MemberError, MemberRemovedError, UsageError
+from twistedetcd.protocols import yielding
 from twistedetcd.service import EtcdService
 from twistedetcd.sockets.listening import check_available
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.logfiles import LogFile, parse_rotation
+from twistedetcd.util.twisted_private import exit_signal
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # malloc.h
 _MAPPED_BYTES_MIN = 8 * 1024 * 1024  # larger allocations do go back to the kernel when they are freed
@@ -158,6 +160,7 @@ class OwnProcess(MultiService):
     def startService(self) -> None:
         from twisted.internet import reactor
 
+        yielding.standalone = True
         keep_memory()
         keep_time()
         keep_compiled()
@@ -336,7 +339,7 @@ def _tell_signal() -> None:
     """Log which signal stops the process, if one does."""
     from twisted.internet import reactor
 
-    number = getattr(reactor, "_exitSignal", None)  # as twistd's own runner finds it
+    number = exit_signal(reactor)
     if number is not None:
         name = str(signal.strsignal(number)).lower()
         log_event(_log.info, "received signal; shutting down", signal=name)

@@ -57,7 +57,9 @@ class DialerTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.reactor: Any = Reactor()
-        self.patch(dialing, "HostResolver", lambda reactor: HostResolver(reactor, getaddrinfo, lambda work: work()))
+        self.patch(
+            dialing, "HostResolver", lambda reactor: HostResolver(reactor, getaddrinfo, lambda work: work())
+        )
 
     def dial(self, target: Target, tls: TLSOptions | None = None) -> Deferred[Connection]:
         return Deferred.fromCoroutine(Dialer(self.reactor, tls, dial_seconds=2.0).connect(target))

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.peers.test_transport import FRAME_BYTES_MAX
 from twistedetcd.peers.transport import PeerTransport
+from twistedetcd.protocols import yielding
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.protocols.yielding import LONG_PAUSE_SECONDS, LONG_SECONDS, GivingWay
 from twistedetcd.raft.types import Entry, Message, MessageType
@@ -44,8 +47,12 @@ class GivingWayTests(SynchronousTestCase):
         self.assertTrue(self.given(0.0))
 
     def test_real(self) -> None:
-        """Of itself it lets the processes of this machine run."""
-        GivingWay()()
+        """By default it calls ``sched_yield``, but only in a standalone server."""
+        for standalone, calls in ((False, 0), (True, 1)):
+            self.patch(yielding, "standalone", standalone)
+            with mock.patch("os.sched_yield") as sched_yield:
+                GivingWay()()
+            self.assertEqual(calls, sched_yield.call_count)
 
 
 class AnswerTests(SynchronousTestCase):

@@ -16,7 +16,6 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IPushProducer, IReactorTime
 from twisted.internet.protocol import Protocol as TwistedProtocol
 from twisted.internet.protocol import connectionDone
-from twisted.internet.tcp import Connection as TCPConnection
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -24,7 +23,7 @@ from twistedetcd.peers.frames import PROTOCOL, FrameError, Frames, Hello, Kind, 
 from twistedetcd.peers.outbox import Outbox
 from twistedetcd.protocols.tcp import send_at_once
 from twistedetcd.protocols.tls.verification import refusal
-from twistedetcd.protocols.writing import write_now
+from twistedetcd.protocols.writing import has_room, write_now
 
 GREETING_SECONDS = 5.0
 """Timeout for receiving the peer's `Hello`, including the TLS handshake."""
@@ -156,7 +155,7 @@ class PeerConnection(TwistedProtocol):
 
     def connectionMade(self) -> None:
         send_at_once(self.transport)
-        self._direct = isinstance(self.transport, TCPConnection)
+        self._direct = has_room(self.transport)
         if self._direct:
             self.transport.bufferSize = RECEIVE_BYTES
         # `PromptTLS` and its wrappers offer an unbuffered write.

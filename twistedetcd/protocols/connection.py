@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.interfaces import IProtocolFactory, IPushProducer, ISSLTransport
 from twisted.internet.protocol import Protocol, connectionDone
-from twisted.internet.tcp import Connection as TCPConnection
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
@@ -18,7 +17,7 @@ from twistedetcd.protocols.grpc.calls import Call
 from twistedetcd.protocols.http2.keepalive import Lifetime, PingStrikes, Verdict
 from twistedetcd.protocols.tcp import send_at_once
 from twistedetcd.protocols.tls.certificates import common_name
-from twistedetcd.protocols.writing import read_now, write_now
+from twistedetcd.protocols.writing import has_room, read_now, write_now
 
 if TYPE_CHECKING:
     from twistedetcd.protocols.port import ClientPortFactory
@@ -69,7 +68,7 @@ class GRPCProtocol(Protocol):
         self._write: Callable[[bytes], bool]  # whether all of it has left
 
     def connectionMade(self) -> None:
-        if isinstance(self.transport, TCPConnection):
+        if has_room(self.transport):
             self._write = self._write_now
         elif hasattr(self.transport, "write_now"):  # `PromptTLS`, or a wrapper around it
             self._write = self._write_secured

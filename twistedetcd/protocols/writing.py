@@ -1,4 +1,4 @@
-"""Writing to a socket, and reading from it, at once and not in the reactor's next turn."""
+"""Direct socket reads and writes that do not wait for the next reactor iteration."""
 
 from __future__ import annotations
 
@@ -6,17 +6,19 @@ from typing import Any
 
 from twisted.internet.tcp import Connection
 
+from twistedetcd.util.twisted_private import is_drained
+
 
 def has_room(transport: Any) -> bool:
-    """Whether `write_now` may be called: for a TCP connection without TLS that has sent all it was given."""
-    return isinstance(transport, Connection) and not (transport.dataBuffer or transport._tempDataBuffer)
+    """Return whether `write_now` may be called: the transport is plain TCP and its buffer is empty."""
+    return isinstance(transport, Connection) and is_drained(transport)
 
 
 def read_now(transport: Any) -> None:
     """
-    Read what is there from the TCP socket below a transport that reads; nothing if it has no such socket.
+    Read available data from the TCP socket underlying an unpaused transport, if it has one.
 
-    If the connection has ended, the reactor finds that out as always: the socket stays readable.
+    A closed connection stays readable, so the reactor still detects it.
     """
     below = _socket_below(transport)
     if below is not None and below.connected and not below.disconnecting:
@@ -25,9 +27,9 @@ def read_now(transport: Any) -> None:
 
 def hang_up(transport: Any) -> None:
     """
-    Close the TCP socket below a transport that has been closed, once all has left.
+    Close the TCP socket underlying a disconnecting transport, if its buffer is empty.
 
-    TLS would wait for the other side's goodbye, which a client that keeps an idle connection never sends.
+    TLS would wait for the peer's close_notify, which an idle client never sends.
     """
     below = _socket_below(transport)
     if below is not None and transport.disconnecting and has_room(below):
@@ -41,27 +43,26 @@ def _socket_below(transport: Any) -> Any:
 
 
 def send_now(transport: Any) -> bool:
-    """Send what a TCP transport was given to write; return whether all of it has left."""
+    """Flush a TCP transport's buffer; return whether it is known to be empty now."""
     if not isinstance(transport, Connection) or not transport.connected or transport.disconnecting:
         return False
-    transport.doWrite()  # if the connection is lost, the transport finds that out again, and says so
-    return not (transport.dataBuffer or transport._tempDataBuffer)
+    transport.doWrite()  # the reactor detects a lost connection on its own next write
+    return is_drained(transport)
 
 
 def write_now(transport: Any, data: bytes) -> int:
     """
-    Write what a socket takes now.  Only for a TCP transport without TLS whose buffer is empty.
+    Write directly to the socket of a transport that satisfies `has_room`.
 
     Returns:
-        How many bytes it did not take; they wait in the transport, which resumes its producer once the last
-        one is sent, however few there are.
+        The number of unsent bytes.  The transport buffers them, and resumes its producer once they are sent.
     """
     connection = transport.getHandle()
     sent = 0
     try:
         while sent < len(data):  # the socket may take the rest, too
             sent += connection.send(memoryview(data)[sent:] if sent else data)
-    except OSError:  # it is full; or lost, which the transport finds out and says as always
+    except OSError:  # the socket is full, or the transport will report the lost connection
         transport.write(data[sent:] if sent else data)
         transport.producerPaused = True
     return len(data) - sent

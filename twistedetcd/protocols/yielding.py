@@ -1,9 +1,8 @@
 """
-Yields the processor to processes that wait for this one.
+Yields the CPU to processes that are waiting for this one.
 
-A process that is woken by what we send is often put on our processor, where it waits until we sleep.  So
-after an answer the processor is yielded before work that no other process waits for.  With a processor for
-each that costs a system call.
+The kernel often schedules a process that our write woke on our CPU, where it waits until we sleep.  Yielding
+after a response lets it run before our background work.  With enough CPUs this only costs a system call.
 """
 
 from __future__ import annotations
@@ -16,11 +15,11 @@ from typing import TypeAlias
 from twistedetcd.util.latency import Latency
 
 LONG_SECONDS = 0.001
-"""A process that waited for us runs, and sleeps again, in a fraction of this.  If yielding takes longer on
-average, other processes have work of their own, and would make us wait for all of their turn;"""
+"""If yields take longer than this on average, other processes are busy and use their whole time slice."""
 LONG_PAUSE_SECONDS = 10.0
-"""for so long there is no yielding then."""
-
+"""How long yielding is suspended after it was found to be slow."""
+standalone = False
+"""Set by `twistedetcd.tap`.  Yielding and busy polling are off otherwise, to spare the application."""
 
 GiveWay: TypeAlias = Callable[[], None]
 """Called after work that other processes wait for, and before work that they do not wait for."""
@@ -30,17 +29,18 @@ def keep_on() -> None:
     """Do not yield."""
 
 
-_yield: Callable[[], object] = getattr(os, "sched_yield", keep_on)
-"""Not every system has it."""
+def _yield() -> None:
+    if standalone and hasattr(os, "sched_yield"):
+        os.sched_yield()
 
 
 class GivingWay:
     """
-    Yields the processor, unless that has taken long of late.
+    Yields the CPU when called, unless recent yields were slow.
 
     Args:
-        seconds: The machine's clock: other processes run in real time.
-        others: Yields the processor, and returns when this process runs again.
+        seconds: A real-time clock.
+        others: Yields the CPU, and returns when this process runs again.
     """
 
     def __init__(

@@ -178,7 +178,7 @@ class Search:
 @implementer(IResolver)
 class SystemResolver(ResolverBase):
     """
-    A resolver that uses ``getaddrinfo`` for A and AAAA records, and DNS queries for all others.
+    A resolver that uses ``getaddrinfo`` for A and AAAA records, and DNS queries for SRV records.
 
     Args:
         reactor: Schedules timeouts.
@@ -194,13 +194,20 @@ class SystemResolver(ResolverBase):
         self._servers = servers
         self._search = search
 
-    def _lookup(self, name: bytes, cls: int, type: int, timeout: Sequence[int] | None) -> Deferred[Any]:
-        """Dispatch a query by record type; every `IResolver` method calls this."""
-        seconds = timeout or TIMEOUTS_SECONDS
+    def lookupAddress(self, name: str, timeout: Sequence[int] | None = None) -> Deferred[Any]:
+        return self._resolve(name, dns.A, timeout)
+
+    def lookupIPV6Address(self, name: str, timeout: Sequence[int] | None = None) -> Deferred[Any]:
+        return self._resolve(name, dns.AAAA, timeout)
+
+    def lookupService(self, name: str, timeout: Sequence[int] | None = None) -> Deferred[Any]:
+        return self._resolve(name, dns.SRV, timeout)
+
+    def _resolve(self, name: str, type: int, timeout: Sequence[int] | None) -> Deferred[Any]:
+        name, seconds = dns.domainString(name).decode(), timeout or TIMEOUTS_SECONDS
         if type not in _ADDRESSES:
-            return Deferred.fromCoroutine(self._ask(name.decode(), cls, type, seconds))
-        finding = Deferred.fromCoroutine(self._find(name.decode(), type))
-        return finding.addTimeout(sum(seconds), self._reactor)
+            return Deferred.fromCoroutine(self._ask(name, dns.IN, type, seconds))
+        return Deferred.fromCoroutine(self._find(name, type)).addTimeout(sum(seconds), self._reactor)
 
     async def _find(self, name: str, type: int) -> Any:
         record, version = _ADDRESSES[type]

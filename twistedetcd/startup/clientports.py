@@ -1,4 +1,4 @@
-"""The ports where clients reach a member: gRPC, pages and JSON, from the first connection to the last."""
+"""The service that owns a member's client and metrics listeners and their connections."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from socket import socket
 from typing import Any
 
 from prometheus_client.registry import Collector
+from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 from twisted.internet.endpoints import serverFromString
 from twisted.internet.interfaces import IHalfCloseableProtocol, IListeningPort, IProtocolFactory
@@ -23,7 +24,7 @@ from twistedetcd.api.http.gateway.resource import Gateway
 from twistedetcd.api.http.routes import scraped_site, site
 from twistedetcd.api.metrics.calls import label
 from twistedetcd.config import Config
-from twistedetcd.errors import MemberError
+from twistedetcd.errors import MemberError, StoppedError
 from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
@@ -31,10 +32,10 @@ from twistedetcd.protocols.port import ClientPortFactory
 from twistedetcd.protocols.writing import hang_up
 from twistedetcd.sockets.listening import listen, secured
 from twistedetcd.sockets.security import client_options
-from twistedetcd.startup.assembly import GRPC_OVERHEAD_BYTES, Assembly
+from twistedetcd.startup.assembly import GRPC_OVERHEAD_BYTES, Assembly, request_timeout_seconds
 from twistedetcd.util.log_events import log_event, place
 
-RESERVED_FILES = 150  # file descriptors that clients may not use up: for the log, the backend, the peers
+RESERVED_FILES = 150  # file descriptors reserved for the WAL, the backend and peers
 DRAIN_POLL_SECONDS = 0.05
 LISTEN_BACKLOG = 1024
 SCRAPERS_MAX = 50  # connections to ``--listen-metrics-urls``
@@ -43,10 +44,10 @@ UNLIMITED_STREAMS = 2**32 - 1  # the flag's default, which is not announced
 
 def connections_max() -> int | None:
     """
-    Return how many clients the process has file descriptors for; ``None`` if there is no limit.
+    Return how many client connections the file descriptor limit allows; ``None`` if unlimited.
 
     Raises:
-        MemberError: It has none for clients.
+        MemberError: The limit leaves no descriptors for clients.
     """
     files_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if files_max == resource.RLIM_INFINITY:
@@ -59,29 +60,29 @@ def connections_max() -> int | None:
     return files_max - RESERVED_FILES
 
 
-class ClientPorts:
+class ClientPorts(Service):
     """
-    The ports.
+    The listeners for gRPC, HTTP and metrics.
 
-    Those of ``--listen-metrics-urls`` are open from the beginning, since they tell why a member is not ready.
+    Metrics ports open when the service starts, to show why a member is not ready; `listen` opens the rest.
 
     Args:
-        reactor: Opens them.
-        config: The member's.
-        assembly: The member.
-        most: How many connections there may be.
-        measured: Collect what else is among the metrics.
-        methods: gRPC methods of the application, by path.
-        pages: Its pages, by the first part of their path.
+        reactor: Opens the ports.
+        config: The member's configuration.
+        assembly: The member and its gRPC methods.
+        most: The connection limit.
+        measured: Additional metrics collectors.
+        methods: The application's gRPC methods, by path.
+        pages: The application's HTTP resources, by first path segment.
 
     Attributes:
-        open: Where clients are served.
-        metrics: Where metrics and probes are.
-        factory: Serves clients; ``scrapers`` what asks for metrics, ``pages`` those who may not use gRPC.
-        sites: The HTTP sides, with their open connections, which only a wrapper knows.
+        open: The listening client ports.
+        metrics: The listening ports for metrics and health probes.
+        factory: Serves the client ports; ``scrapers`` serves metrics ports and ``pages`` HTTP-only ports.
+        sites: The HTTP sites, wrapped to track their connections.
 
     Raises:
-        MemberError: It is not possible to listen, or to speak TLS.
+        MemberError: The TLS configuration is unusable.
     """
 
     _log = Logger()
@@ -100,7 +101,7 @@ class ClientPorts:
         self.metrics: list[IListeningPort] = []
         self._reactor = reactor
         self._config = config
-        member = assembly.member
+        self._member = member = assembly.member
         counters = CallCounters(label)
         message_bytes_max = config.max_request_bytes + GRPC_OVERHEAD_BYTES
         gateway = None
@@ -142,10 +143,13 @@ class ClientPorts:
             reactor, assembly.turn, {}, self.sites[1], connections_max=SCRAPERS_MAX
         )
         self.pages = ClientPortFactory(reactor, assembly.turn, {}, self.sites[0], connections_max=most)
-        if config.listen_metrics_urls:
-            secure = self._with_tls(self.scrapers)
-            self.metrics = listen(reactor, config.metrics_addresses, self.scrapers, secure, LISTEN_BACKLOG)
-            for url in config.listen_metrics_urls:
+
+    def startService(self) -> None:
+        super().startService()
+        if self._config.listen_metrics_urls:
+            addresses, secure = self._config.metrics_addresses, self._with_tls(self.scrapers)
+            self.metrics = listen(self._reactor, addresses, self.scrapers, secure, LISTEN_BACKLOG)
+            for url in self._config.listen_metrics_urls:
                 log_event(self._log.info, "serving metrics", address=url)
 
     def _with_tls(self, factory: IProtocolFactory) -> IProtocolFactory | None:
@@ -155,15 +159,7 @@ class ClientPorts:
         log_event(self._log.warn, "rejected connection on client endpoint", remote_addr=address, error=reason)
 
     def listen(self, kept: Sequence[socket]) -> None:
-        """
-        Serve clients from now on.
-
-        Args:
-            kept: Sockets that have kept ports free for this.
-
-        Raises:
-            MemberError: It is not possible to listen.
-        """
+        """Open the client ports, which the ``kept`` sockets reserve, or raise `MemberError`."""
         config, addresses = self._config, self._config.client_addresses
         for one in kept:
             one.close()
@@ -181,15 +177,7 @@ class ClientPorts:
             log_event(self._log.info, f"serving client traffic {words}", traffic="grpc+http", address=shown)
 
     async def listen_at(self, endpoints: Sequence[str]) -> None:
-        """
-        Serve clients at further places, too.
-
-        Args:
-            endpoints: As Twisted describes them.
-
-        Raises:
-            MemberError: One of them cannot be used.
-        """
+        """Also serve clients on these Twisted server endpoints; raise `MemberError` if one is unusable."""
         for endpoint in endpoints:
             try:
                 port = await serverFromString(self._reactor, endpoint).listen(self.factory)
@@ -198,20 +186,21 @@ class ClientPorts:
             self.open.append(port)
             self._log.info("ready to serve client requests on {address}", address=endpoint)
 
-    def stop(self) -> Deferred[Any]:
-        """Take no more connections."""
+    def stopService(self) -> Deferred[Any]:
+        """Stop listening, end streams, and give other calls the request timeout to finish."""
+        super().stopService()
         ports = [*self.open, *self.metrics]
         self.open, self.metrics = [], []
-        return DeferredList([maybeDeferred(port.stopListening) for port in ports])
+        return DeferredList([maybeDeferred(port.stopListening) for port in ports]).addCallback(self._drain)
 
-    def drain(self, seconds: float) -> Any:
-        """Give calls in progress so much time, then hang up; fires when there are no connections."""
+    def _drain(self, _: object) -> Any:
+        self._member.streams.end_all(StoppedError())
         for factory in (self.factory, self.scrapers, self.pages):
             factory.drain()
         for one in self.sites:
             for channel in list(one.protocols):
                 channel.wrappedProtocol.loseConnection()
-        return self._wait(self._reactor.seconds() + seconds)
+        return self._wait(self._reactor.seconds() + request_timeout_seconds(self._config))
 
     def _wait(self, until: float) -> Any:
         clients: list[Any] = [channel for one in self.sites for channel in one.protocols]
@@ -240,7 +229,7 @@ class _HalfCloseable(ProtocolWrapper):
 
 
 def _wrapped(pages: IProtocolFactory) -> WrappingFactory:
-    """The same with its open connections, which only a wrapper knows."""
+    """Wrap a factory to track its open connections."""
     wrapping = WrappingFactory(pages)
     wrapping.protocol = _HalfCloseable
     wrapping.noisy = False

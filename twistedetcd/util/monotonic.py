@@ -20,6 +20,7 @@ from twisted.internet.base import ReactorBase
 from twisted.logger import Logger
 
 from twistedetcd.util.timers import TimedCall, Timers
+from twistedetcd.util.twisted_private import asyncio_loop
 
 LOOK_SECONDS = 0.1
 """Interval at which the watchdog thread checks for timers that the reactor has missed."""
@@ -161,7 +162,7 @@ def steady(reactor: Any, seconds: Callable[[], float] = time.monotonic) -> tuple
     """
     if not isinstance(reactor, ReactorBase) or (seconds is time.monotonic and _is_monotonic(reactor)):
         return reactor, lambda: None
-    loop = getattr(reactor, "_asyncioEventloop", None)
+    loop = asyncio_loop(reactor)
     timers = MonotonicTimers(reactor, seconds, wake=None if loop is None else partial(LoopWake, loop))
     ended = Event()
 

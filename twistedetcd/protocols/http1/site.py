@@ -1,9 +1,8 @@
 """
-A site of `twisted.web` whose requests cost bounded memory, and may be answered while they come.
+A `twisted.web` site with bounded memory per request and support for streaming requests.
 
-Twisted serves a request once all of its body is there.  Here, one whose client goes on when it has read
-answers is served from its head on, and its resource is given the body bit by bit; a WebSocket is the same,
-with a body that ends with the connection.
+Twisted dispatches a request once its whole body has arrived.  This site dispatches a streaming request after
+its headers and delivers the body incrementally.  A WebSocket is a stream that ends with its connection.
 """
 
 from __future__ import annotations
@@ -34,34 +33,34 @@ from twistedetcd.protocols.http1.header_cache import (
 from twistedetcd.protocols.http1.websocket import asks_for_websocket
 from twistedetcd.protocols.writing import has_room, write_now
 
-BODY_BYTES_MAX = 64 * 1024  # of requests whose body nobody reads: a larger one ends the connection
+BODY_BYTES_MAX = 64 * 1024  # for requests whose body is ignored; a larger one closes the connection
 BODIES_BYTES_MAX = 256 * 1024 * 1024
-"""Of all requests that are being received; one that would go beyond is refused."""
+"""Limit on the total size of incomplete bodies; a request that would exceed it is rejected."""
 _OF_ONE_ANSWER = {b"Date", b"Content-Type", b"Content-Length"}
 BACKLOG_BYTES_MAX = 64 * 1024
 """Pipelined input that may wait behind a request in flight before the connection stops reading."""
 SHARE_BYTES = 4096
-"""How much of a request that is served while it comes is handled in one turn: some 25 ms of work at worst."""
+"""Bytes of a streaming request processed per reactor iteration: about 25 ms of work at worst."""
 
 
 class BodyReceiver(Protocol):
-    """What reads the body of a request; see `Request.deliver_body`."""
+    """A consumer of a request body; see `Request.deliver_body`."""
 
     def data_received(self, data: bytes) -> int:
-        """Take a piece; returns how many bytes are kept until more comes."""
+        """Consume a chunk and return how many bytes remain buffered."""
 
     def half_closed(self) -> None:
-        """The body is complete."""
+        """Handle the end of the body."""
 
 
 class Bodies(NamedTuple):
     """
-    Which requests have a body that is read.
+    Selects the requests whose body is read.
 
     Attributes:
-        prefixes: How their paths may begin.
-        bytes_max: The longest that is taken as a whole.
-        is_stream: Whether a request for a path is answered while it comes, if its length is not known before.
+        prefixes: Their path prefixes.
+        bytes_max: The size limit of a fully buffered body.
+        is_stream: Returns whether a chunked request for a path is streamed.
     """
 
     prefixes: tuple[bytes, ...] = ()
@@ -74,10 +73,10 @@ class Request(SiteRequest):
     A request whose body is counted, and kept only if it is read.  No form is parsed.
 
     Attributes:
-        received: Whether all of it has come.
-        streams: Whether it is served while it comes.
-        body_bytes: How many have come of its body.
-        is_call: Whether its body is read: it is no page, but a call.
+        received: Whether the whole request has arrived.
+        streams: Whether it is dispatched before its body is complete.
+        body_bytes: The size of the body so far.
+        is_call: Whether it is an API call, whose body is read.
     """
 
     channel: Any
@@ -87,7 +86,7 @@ class Request(SiteRequest):
     _receiver: BodyReceiver | None = None
     _next: IDelayedCall | None = None
     _held_back = False  # by the application
-    _stopped = False  # what the transport was told
+    _stopped = False  # the pause state last applied to the transport
     _refused = False
     _many_messages = False
     is_call = False
@@ -95,14 +94,12 @@ class Request(SiteRequest):
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
-        self._coming = bytearray()  # what the receiver has not been given yet
+        self._coming = bytearray()  # not yet delivered to the receiver
 
     def gotLength(self, length: int | None) -> None:
         self.content = BytesIO()
         bodies = self.channel.site.bodies
-        # The channel knows the path, but tells it only after the body.
-        path = self.channel._path = _of_this_host(self.channel._path)
-        path = unquote_to_bytes(path.partition(b"?")[0])
+        path = unquote_to_bytes(_origin_form(self.channel.request_line[1]).partition(b"?")[0])
         self.is_call = bodies.bytes_max > 0 and path.startswith(bodies.prefixes)
         self._bytes_max = bodies.bytes_max if self.is_call else BODY_BYTES_MAX
         if self.is_call:
@@ -112,12 +109,12 @@ class Request(SiteRequest):
             self._refuse()
 
     def begin(self, command: bytes, path: bytes, version: bytes) -> None:
-        """Serve it while it comes."""
-        self.setHeader(b"Connection", b"close")  # the answer may end before the request does
-        super().requestReceived(command, path, version)
+        """Dispatch the request before its body has arrived."""
+        self.setHeader(b"Connection", b"close")  # the response may end before the request does
+        super().requestReceived(command, _origin_form(path), version)
 
     def deliver_body(self, receiver: BodyReceiver) -> None:
-        """Give ``receiver`` the body: a single message at once, a stream of messages in shares."""
+        """Deliver the body to ``receiver``: a single message at once, a stream of messages in slices."""
         self._receiver = receiver
         if self.received and self._many_messages:
             self._coming += self.content.read()
@@ -127,12 +124,7 @@ class Request(SiteRequest):
             receiver.half_closed()
 
     def remember(self, serve: Serve) -> None:
-        """
-        Have requests with the same head served without `twisted.web` from now on, if they are short.
-
-        Args:
-            serve: Does for a body what is being done for this request's.
-        """
+        """Cache the headers, so that ``serve`` handles later short requests with the same ones directly."""
         length, expects = self.getHeader(b"Content-Length"), self.getHeader(b"Expect")
         if length is not None and expects is None and self.clientproto == b"HTTP/1.1":
             headers = self.responseHeaders.getAllRawHeaders()
@@ -163,7 +155,7 @@ class Request(SiteRequest):
             self.content.write(data)
 
     def _hand_on(self, receiver: BodyReceiver) -> None:
-        """Give the receiver its share of what came, and the next one in another turn: others have theirs."""
+        """Deliver one slice of the body and schedule the next, so that other connections are not starved."""
         self._next = None
         share = bytes(self._coming[:SHARE_BYTES])
         del self._coming[:SHARE_BYTES]
@@ -191,7 +183,7 @@ class Request(SiteRequest):
             return
         self._hold(0)
         self.content.seek(0)
-        super().requestReceived(command, path, version)
+        super().requestReceived(command, _origin_form(path), version)
 
     def finish(self) -> None:
         self._let_go()
@@ -202,7 +194,7 @@ class Request(SiteRequest):
         super().connectionLost(reason)
 
     def _let_go(self) -> None:
-        """Forget what came of the body."""
+        """Discard the buffered body."""
         self._hold(0)
         self._coming.clear()
         if self._next is not None:
@@ -210,24 +202,24 @@ class Request(SiteRequest):
             self._next = None
 
     def _hold(self, length: int) -> None:
-        """Note how much of the body is kept until more comes."""
+        """Record how many body bytes are buffered."""
         if length != self._held_bytes:
             self.channel.site.held += length - self._held_bytes
             self._held_bytes = length
 
     def pauseProducing(self) -> None:
-        """Have the client send no more of the body; what is on its way still comes."""
+        """Stop reading the body; data that was already read is still delivered."""
         self._held_back = self.streams and not self.received
         self._read_or_not()
 
     def resumeProducing(self) -> None:
-        """End `pauseProducing`."""
+        """Resume reading the body."""
         self._held_back = False
         self._read_or_not()
 
     @property
     def paused(self) -> bool:
-        """Whether the client shall send no more for now."""
+        """Whether reading the body is paused."""
         return self._held_back or self._next is not None
 
     def _read_or_not(self) -> None:
@@ -240,7 +232,7 @@ class Request(SiteRequest):
             super().setHeader(name, value)
 
     def _refuse(self) -> None:
-        """Answer before the whole body has arrived, and close the connection, so that no more is read."""
+        """Respond with status 413 and close the connection without reading the rest of the body."""
         if not self._refused:
             self._refused = True
             self.requestHeaders.removeHeader(b"Expect")
@@ -251,15 +243,15 @@ class Request(SiteRequest):
             self.channel.loseConnection()
 
 
-def _of_this_host(target: bytes) -> bytes:
-    """The path of a request, whose target may be a whole URL, as to a proxy."""
+def _origin_form(target: bytes) -> bytes:
+    """Strip the scheme and host from a request target that is an absolute URL."""
     if not target.lower().startswith((b"http://", b"https://")):
         return target
     return b"/" + target.split(b"/", 3)[3] if target.count(b"/") > 2 else b"/"
 
 
 def _with_returns(data: bytes) -> bytes:
-    """The same with the line ends of HTTP, if a whole head has others: shell scripts write LF alone."""
+    """Convert complete request headers from LF line endings, as shell scripts send them, to CRLF."""
     head, is_whole, body = data.partition(b"\n\n")
     return head.replace(b"\n", b"\r\n") + END + body if is_whole and b"\r" not in head else data
 
@@ -276,9 +268,9 @@ class Channel(HTTPChannel):
     transport: Any
     site: Any
     _is_websocket = False
-    _is_full = False  # with answers that the client does not take
-    _given_bytes = 0  # to `twisted.web`, since it had nothing left to do
-    _head = b""  # that of the request it got first, if it came in one piece
+    _is_full = False  # the transport's send buffer
+    _given_bytes = 0  # passed to `twisted.web` since it was last idle
+    _head = b""  # the current request's headers, if they arrived in one read
     _repeated: Repeated | None = None
     _backlog = b""
     _backlog_call: IDelayedCall | None = None
@@ -286,7 +278,7 @@ class Channel(HTTPChannel):
     def connectionMade(self) -> None:
         self._is_secure = self.isSecure()
         self._direct = self.transport
-        # Behind wrappers that pass on what they are given.  Others, such as TLS, must see it.
+        # Bypass wrappers that forward writes unchanged, but not others such as TLS.
         while isinstance(self._direct, ProtocolWrapper) and type(self._direct).write is ProtocolWrapper.write:
             self._direct = self._direct.transport
         super().connectionMade()
@@ -328,8 +320,14 @@ class Channel(HTTPChannel):
         self.resetTimeout()
         self._repeated.data_received(data)
 
+    def lineReceived(self, line: bytes) -> None:
+        """Record the request line, which Twisted only exposes after the body."""
+        if not self.requests:  # pipelined requests are parsed one at a time
+            self.request_line = line.split()
+        super().lineReceived(line)
+
     def lineLengthExceeded(self, line: bytes) -> None:
-        """Refuse a head with a line that is too long."""
+        """Reject a request with an overlong header line."""
         self.transport.write(b"HTTP/1.1 431 Request Header Fields Too Large\r\nConnection: close\r\n\r\n")
         self.loseConnection()
 
@@ -370,7 +368,7 @@ class Channel(HTTPChannel):
         self._schedule_backlog()
 
     def remember(self, repeat: Repeat) -> None:
-        """Remember the head of the request under way, if nothing else has come."""
+        """Cache the current request's headers, unless other input arrived with the request."""
         is_alone = self._given_bytes == len(self._head) + repeat.body_bytes
         if is_alone and self.persistent and repeat.body_bytes <= WHOLE_BYTES_MAX:
             self.site.repeats.add(self._head, self._is_secure, repeat)
@@ -399,7 +397,7 @@ class Channel(HTTPChannel):
             if self.length == 0:
                 self._is_websocket = True
                 self.length = None  # all that follows is for the request
-            request.begin(self._command, self._path, self._version)
+            request.begin(*self.request_line)
 
     def rawDataReceived(self, data: bytes) -> None:
         request = self.requests[0] if self.requests else None
@@ -407,12 +405,10 @@ class Channel(HTTPChannel):
             if request is not None:
                 request.handleContentChunk(data)
         elif request is None or not (request.streams and request.received):
-            super().rawDataReceived(
-                data
-            )  # else the connection ends with the answer, and so does what follows
+            super().rawDataReceived(data)  # input after a streaming request is discarded
 
     def allContentReceived(self) -> None:
-        if self.requests:  # else it was answered before its end, and the connection ends
+        if self.requests:  # otherwise the response ended early and the connection is closing
             super().allContentReceived()
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
@@ -443,10 +439,10 @@ class Channel(HTTPChannel):
 
     def readConnectionLost(self) -> None:
         """
-        The client will send no more.
+        Handle a client's half-close.
 
-        It may still wait for a page.  One that has made a call has hung up, as far as etcd is concerned: what
-        it was about to get, such as a lock, is somebody else's.
+        A plain HTTP request still gets its response.  As in etcd, an API call is cancelled, so that a lock
+        that it was waiting for goes to another client.
         """
         request = self.requests[0] if self.requests else None
         if request is not None and request.received and not request.is_call:
@@ -454,23 +450,23 @@ class Channel(HTTPChannel):
         elif request is None and self._repeated is None:
             self.loseConnection()
         else:
-            self.transport.abortConnection()  # also if it does not take what was written
+            self.transport.abortConnection()  # the client may never read the buffered output
 
     def writeConnectionLost(self) -> None:
-        """Never: we close both sides at once."""
+        """Do nothing; the server never half-closes."""
 
 
 class BoundedSite(Site):
     """
-    The site.
+    A site that limits the memory used by request bodies.
 
     Args:
-        root: Its pages.
-        clock: For time limits.
-        bodies: Which requests have a body that is read; none unless given.
+        root: The root resource.
+        clock: Schedules timeouts.
+        bodies: Selects the requests whose body is read; by default, none.
 
     Attributes:
-        held: How many bytes have come of bodies that are not complete.
+        held: The total bytes buffered for incomplete bodies.
     """
 
     noisy = False
@@ -485,4 +481,4 @@ class BoundedSite(Site):
         self.repeats = HeaderCache()
 
     def log(self, request: Any) -> None:
-        """No line for a request, as in etcd: probes come every few seconds."""
+        """Write no access log, like etcd: health probes would flood it."""

@@ -1,101 +1,111 @@
 """
-The functions that OpenSSL calls in a handshake, to judge a certificate and to choose a protocol.
+OpenSSL callbacks for certificate verification and ALPN; the only module that uses pyOpenSSL's private API.
 
-pyOpenSSL has methods for both, which do not suffice.  Theirs need memory that is both written and executed.
-systemd's ``MemoryDenyWriteExecute`` and SELinux's ``execmem`` forbid that, and `ctypes` does without it, by
-libffi 3.4.  And whoever refuses a certificate by them has no say in which alert the other side gets: OpenSSL
-derives that from the error in the store's context (``X509_STORE_CTX_set_error``).
+pyOpenSSL's public callbacks need writable, executable memory, which systemd's ``MemoryDenyWriteExecute`` and
+SELinux's ``execmem`` forbid; `ctypes` with libffi 3.4 does not.  They also cannot choose the alert that a
+rejected peer receives.  If a private name is missing, the public callbacks run the same checks.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from ctypes import CFUNCTYPE, POINTER, c_int, c_ubyte, c_uint, c_void_p, cast, string_at
 from functools import cache
 from typing import Any
 
 from OpenSSL import SSL
-from OpenSSL._util import ffi, lib
 from OpenSSL.crypto import X509
 from twisted.logger import Logger
 
-Judge = Callable[[X509, int, int], int]
-"""
-Judges a certificate of the other side, given what OpenSSL has against it and its depth: 0 for its own, more
-for those above.  What the result stands for is what there is against it then, in ``X509VerificationCodes``.
-"""
+try:
+    from OpenSSL._util import ffi, lib
+except ImportError:
+    ffi = lib = None
+
+Verifier = Callable[[X509, int, int], int]
+"""Maps a certificate, its ``X509VerificationCodes`` result and its chain depth to the final result."""
 
 _GOOD = SSL.X509VerificationCodes.OK
 _log = Logger()
 
-_Judged = CFUNCTYPE(c_int, c_int, c_void_p)
-_Chosen = CFUNCTYPE(c_int, c_void_p, POINTER(c_void_p), POINTER(c_ubyte), c_void_p, c_uint, c_void_p)
+_MODE = SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT
+_Verify = CFUNCTYPE(c_int, c_int, c_void_p)
+_Select = CFUNCTYPE(c_int, c_void_p, POINTER(c_void_p), POINTER(c_ubyte), c_void_p, c_uint, c_void_p)
 
 
-def judge_by(connection: SSL.Connection, judge: Judge) -> object:
+def set_verifier(connection: SSL.Connection, verify: Verifier) -> object:
     """
-    Demand a certificate of the other side, and have it judged.
-
-    Args:
-        connection: Has not begun its handshake.
-        judge: Is called for each certificate, from the authority's down, until one is refused.
+    Require a peer certificate, and call ``verify`` on its chain from the CA down until one is rejected.
 
     Returns:
-        What must live as long as the connection.
+        An object that the caller must keep alive as long as the connection.
     """
+    with suppress(AttributeError, TypeError):
+        return _set_native_verifier(connection, verify)
+    connection.set_verify(
+        _MODE,
+        lambda _, certificate, code, depth, ok: verify(certificate, _GOOD if ok else code, depth) == _GOOD,
+    )
+    return None
 
-    def judged(is_good: int, address: int) -> int:
+
+def _set_native_verifier(connection: SSL.Connection, verify: Verifier) -> object:
+    # Resolve every private name now: during the handshake it is too late to fall back.
+    get_certificate, get_depth = lib.X509_STORE_CTX_get_current_cert, lib.X509_STORE_CTX_get_error_depth
+    get_error, set_error = lib.X509_STORE_CTX_get_error, lib.X509_STORE_CTX_set_error
+    retain, wrap = lib.X509_up_ref, X509._from_raw_x509_ptr
+
+    def callback(ok: int, address: int) -> int:
         try:
             store = ffi.cast("X509_STORE_CTX *", address)
-            shown = lib.X509_STORE_CTX_get_current_cert(store)
-            lib.X509_up_ref(shown)
-            found = _GOOD if is_good else lib.X509_STORE_CTX_get_error(store)
-            depth = lib.X509_STORE_CTX_get_error_depth(store)
-            found = judge(X509._from_raw_x509_ptr(shown), found, depth)
-            lib.X509_STORE_CTX_set_error(store, found)
-        except BaseException:  # which would not get through OpenSSL
-            _log.failure("A certificate could not be judged, and is refused")
+            certificate = get_certificate(store)
+            retain(certificate)
+            code = verify(wrap(certificate), _GOOD if ok else get_error(store), get_depth(store))
+            set_error(store, code)
+        except BaseException:  # exceptions cannot propagate through OpenSSL
+            _log.failure("certificate verification failed unexpectedly; rejecting the certificate")
             return 0
-        return int(found == _GOOD)
+        return int(code == _GOOD)
 
-    function = _Judged(judged)
-    mode = SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT
-    lib.SSL_set_verify(connection._ssl, mode, _pointer(function, lib.SSL_set_verify, 2))
+    function = _Verify(callback)
+    lib.SSL_set_verify(connection._ssl, _MODE, _pointer(function, lib.SSL_set_verify, 2))
     return function
 
 
 def choose_from(context: SSL.Context, ours: tuple[bytes, ...]) -> None:
-    """
-    Have a server choose a protocol by ALPN: the first of ours that the client offers, or none.
-
-    Args:
-        context: The server's.
-        ours: The protocols that it speaks, in order of preference.
-    """
-    set_callback = lib.SSL_CTX_set_alpn_select_cb
-    set_callback(context._context, _pointer(_chooser(ours), set_callback, 1), ffi.NULL)
-
-
-def _pointer(function: Any, taker: Any, place: int) -> Any:
-    """A function of `ctypes` as that argument of a function of OpenSSL."""
-    return ffi.cast(ffi.typeof(taker).args[place], cast(function, c_void_p).value)
+    """Make a server select by ALPN the first protocol of ``ours`` that the client offers, if any."""
+    try:
+        set_callback = lib.SSL_CTX_set_alpn_select_cb
+        set_callback(context._context, _pointer(_selector(ours), set_callback, 1), ffi.NULL)
+    except (AttributeError, TypeError):
+        context.set_alpn_select_callback(
+            lambda _, offered: next((one for one in ours if one in offered), SSL.NO_OVERLAPPING_PROTOCOLS)
+        )
 
 
-@cache  # for good: handshakes of a context that is not used any more may still be under way
-def _chooser(ours: tuple[bytes, ...]) -> Any:
-    def chosen(_: int, name: Any, length: Any, offered: int, size: int, __: int) -> int:
-        places = _places(string_at(offered, size))
+def _pointer(function: Any, setter: Any, index: int) -> Any:
+    """Cast a `ctypes` function to the type of argument ``index`` of an OpenSSL function."""
+    return ffi.cast(ffi.typeof(setter).args[index], cast(function, c_void_p).value)
+
+
+@cache  # never freed: a replaced context may still have handshakes in flight
+def _selector(ours: tuple[bytes, ...]) -> Any:
+    selected, no_match = int(lib.SSL_TLSEXT_ERR_OK), int(lib.SSL_TLSEXT_ERR_NOACK)
+
+    def callback(_: int, name: Any, length: Any, offered: int, size: int, __: int) -> int:
+        offsets = _offsets(string_at(offered, size))
         for protocol in ours:
-            if protocol in places:
-                name[0], length[0] = offered + places[protocol], len(protocol)
-                return int(lib.SSL_TLSEXT_ERR_OK)
-        return int(lib.SSL_TLSEXT_ERR_NOACK)
+            if protocol in offsets:
+                name[0], length[0] = offered + offsets[protocol], len(protocol)
+                return selected
+        return no_match
 
-    return _Chosen(chosen)
+    return _Select(callback)
 
 
-def _places(names: bytes) -> dict[bytes, int]:
-    """Where each name begins in a list of names that have their length before them (RFC 7301, 3.1)."""
+def _offsets(names: bytes) -> dict[bytes, int]:
+    """Return the offset of each name in a list of length-prefixed names (RFC 7301, 3.1)."""
     places: dict[bytes, int] = {}
     at = 0
     while at < len(names):

@@ -12,7 +12,7 @@ from OpenSSL import SSL, crypto
 from twisted.internet.error import ConnectionAborted
 from twisted.python.failure import Failure
 
-from twistedetcd.protocols.tls.callbacks import judge_by
+from twistedetcd.protocols.tls.callbacks import set_verifier
 from twistedetcd.protocols.tls.certificates import common_name, is_for, mismatch, name_of
 
 
@@ -111,7 +111,7 @@ class Handshaking(SSL.Connection):
                 this.refused = fault.reason
             return fault.code
 
-        self._judged = judge_by(self, judge)
+        self._judged = set_verifier(self, judge)
 
     def do_handshake(self) -> None:
         """Continue the handshake; an error says why it failed."""
@@ -166,7 +166,7 @@ class Rules:
 
     def judge(self, shown: crypto.X509, found: int, depth: int) -> Fault | None:
         """
-        Judge one certificate, as `twistedetcd.protocols.tls.callbacks.Judge`.
+        Judge one certificate, as `twistedetcd.protocols.tls.callbacks.Verifier`.
 
         The alerts are Go's: a server tells the client what is wrong with the chain or the time, a client
         tells nothing of the kind.

@@ -1,0 +1,115 @@
+"""Private names of Twisted and pyOpenSSL are confined to one module each, and are optional."""
+
+import ast
+import contextlib
+import re
+from importlib import import_module
+from pathlib import Path
+
+from twisted.internet.protocol import Protocol
+from twisted.internet.tcp import Connection
+from twisted.internet.testing import MemoryReactorClock
+from twisted.trial.unittest import SynchronousTestCase
+
+import twistedetcd
+from tests.protocols.test_writing import Socket
+from tests.protocols.tls import test_contexts
+from twistedetcd.protocols.tls import callbacks
+from twistedetcd.protocols.writing import has_room
+from twistedetcd.util.twisted_private import asyncio_loop, exit_signal
+
+ROOT = Path(twistedetcd.__file__).parent
+LIBRARIES = ("twisted.", "OpenSSL.")
+
+
+def class_names(cls):
+    """Return the names that a class defines or that its methods use."""
+    codes = [member.__code__ for member in vars(cls).values() if hasattr(member, "__code__")]
+    return {*vars(cls), *(name for code in codes for name in code.co_names)}
+
+
+def foreign_names(path):
+    """Return the private names that a module imports or inherits from a library, or uses without defining."""
+    used, defined, found = set(), {"_replace", "_asdict", "_fields", "_make", "_exit"}, set()
+    for node in ast.walk(ast.parse(path.read_text())):
+        match node:
+            case ast.Import() | ast.ImportFrom():
+                names = [f"{getattr(node, 'module', '')}.{one.name}".lstrip(".") for one in node.names]
+                found.update(part for name in names if name.startswith(LIBRARIES) for part in name.split("."))
+            case ast.Attribute(value=ast.Name(id="self"), attr=name) | ast.FunctionDef(name=name):
+                defined.add(name)
+            case ast.Attribute(attr=name):
+                used.add(name)
+            case ast.Call(
+                func=ast.Name(id="getattr" | "setattr" | "hasattr"), args=[_, ast.Constant(name), *_]
+            ):
+                used.add(name)
+            case ast.ClassDef(name=name, bases=[_, *_]):
+                with contextlib.suppress(ModuleNotFoundError):  # an optional dependency
+                    dotted = ".".join(path.relative_to(ROOT.parent).with_suffix("").parts)
+                    cls = getattr(import_module(dotted.removesuffix(".__init__")), name, object)
+                    for base in getattr(cls, "__mro__", ()):
+                        if base.__module__.startswith(LIBRARIES):
+                            found |= class_names(base) & class_names(cls) - {"_abc_impl"}
+    if path.relative_to(ROOT).parts[0] != "testing":  # its fuzzers inspect this project's own objects
+        found |= used - defined
+    return {name for name in found if re.match("_[A-Za-z]", name)}
+
+
+class ConfinementTests(SynchronousTestCase):
+    def test_one_module_per_library(self):
+        """No other module imports, reads or overrides a private name of either library."""
+        found = {str(path.relative_to(ROOT)): foreign_names(path) for path in ROOT.rglob("*.py")}
+        self.assertIn("_tempDataBuffer", found.pop("util/twisted_private.py"))
+        self.assertIn("_util", found.pop("protocols/tls/callbacks.py"))
+        theirs = {
+            name
+            for library in LIBRARIES
+            for path in Path(import_module(library[:-1]).__file__).parent.rglob("*.py")
+            if "test" not in path.parts[-2:]
+            for name in [path.stem, *re.findall(r"\b_\w+", path.read_text())]
+        }
+        self.assertEqual([], [(path, names & theirs) for path, names in found.items() if names & theirs])
+
+
+class TwistedFallbackTests(SynchronousTestCase):
+    def test_direct_writes(self):
+        """A transport whose buffer cannot be inspected is not written to directly."""
+        connection = Connection(Socket(), Protocol(), MemoryReactorClock())
+        self.assertTrue(has_room(connection))
+        del connection._tempDataBuffer
+        self.assertFalse(has_room(connection))
+
+    def test_reactor(self):
+        """A reactor without the private attributes has no known signal or event loop."""
+        reactor = MemoryReactorClock()
+        self.assertEqual((None, None), (exit_signal(reactor), asyncio_loop(reactor)))
+
+
+class PublicCallbacks:
+    """Reruns TLS tests as if pyOpenSSL's private bindings had been removed."""
+
+    def setUp(self):
+        self.patch(callbacks, "lib", None)
+        super().setUp()
+
+
+class HandshakeTests(PublicCallbacks, test_contexts.HandshakeTests):
+    """The fallback accepts the same peers and selects the same protocols."""
+
+
+class RefusedClientTests(PublicCallbacks, test_contexts.RefusedClientTests):
+    """The fallback rejects the same clients."""
+
+
+class RefusedServerTests(PublicCallbacks, test_contexts.RefusedServerTests):
+    """The fallback rejects the same servers."""
+
+    def test_the_other_side_is_told(self):
+        """The server still receives an alert, though OpenSSL chooses which."""
+        server, _ = test_contexts.Room(self.server()).meet(self.client(), "other.example")
+        self.assertRegex(server.reason, "^remote error: tls: ")
+
+
+class ChainTests(PublicCallbacks, test_contexts.ChainTests):
+    """The fallback verifies the whole chain."""

@@ -1,0 +1,25 @@
+"""The only module that reads Twisted's private attributes.  Each function works without them."""
+
+from asyncio import AbstractEventLoop
+from typing import Any
+
+
+def is_drained(transport: Any) -> bool:
+    """Return whether a socket's send buffer is known to be empty; if not, use ``transport.write``."""
+    try:
+        # Direct writes also rely on producerPaused, which is in no interface.
+        return not (transport.dataBuffer or transport._tempDataBuffer) and hasattr(
+            transport, "producerPaused"
+        )
+    except AttributeError:
+        return False
+
+
+def exit_signal(reactor: object) -> int | None:
+    """Return the signal that is stopping the reactor, if known."""
+    return getattr(reactor, "_exitSignal", None)
+
+
+def asyncio_loop(reactor: object) -> AbstractEventLoop | None:
+    """Return the reactor's asyncio event loop, if known; otherwise use ``reactor.callLater``."""
+    return getattr(reactor, "_asyncioEventloop", None)
