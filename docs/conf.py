@@ -20,7 +20,7 @@ def add_contents(app: Sphinx, page: str, source: list[str]) -> None:
     """Build the table of contents from the index page's links, with one chapter per heading."""
     if page == "index":
         for chapter in source[0].split("\n## ")[1:]:
-            pages = dict.fromkeys(re.findall(r"\]\((\w+)\.md\)", chapter))
+            pages = dict.fromkeys(re.findall(r"\]\(([\w-]+)\.md\)", chapter))
             options = f":hidden:\n:caption: {chapter.splitlines()[0]}"
             source[0] += "\n".join(["\n```{toctree}", options, "", *pages, "```", ""])
 
@@ -35,7 +35,7 @@ class LinkNamedPages(SphinxPostTransform):
         for literal in list(self.document.findall(nodes.literal)):
             if literal.astext() == "build/docs/api":
                 literal.replace_self(nodes.reference("", "", literal.deepcopy(), refuri="api/index.html"))
-            found = re.fullmatch(r"(?:docs/)?(\w+)\.md", literal.astext())
+            found = re.fullmatch(r"(?:docs/)?([\w-]+)\.md", literal.astext())
             if found and found[1] in self.env.found_docs and not isinstance(literal.parent, nodes.reference):
                 here = self.env.docname
                 link = make_refnode(self.app.builder, here, found[1], None, literal.deepcopy())

@@ -17,15 +17,21 @@ from twistedetcd.util.work import Work as Work
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
+    from twistedetcd.apply.request import Request
     from twistedetcd.client.election import Election
     from twistedetcd.client.lease import Lease
     from twistedetcd.client.lock import Lock
     from twistedetcd.client.mirror import Mirror
     from twistedetcd.client.stm import Transaction
     from twistedetcd.client.watch import Watch
+    from twistedetcd.config import Config
+    from twistedetcd.mvcc import events, interest
+    from twistedetcd.mvcc.hash import KeyValueHash
     from twistedetcd.pb.kv_pb2 import KeyValue
     from twistedetcd.pb.rpc_pb2 import Compare, RangeResponse, RequestOp, TxnResponse
+    from twistedetcd.protocols.grpc.calls import Method
     from twistedetcd.raft.types import ConfState, Entry, HardState, Message, Snapshot
+    from twistedetcd.wal.opening import LogOptions
     from twistedetcd.wire import SnapshotRecord
 
 Batch: TypeAlias = Mapping[bytes, Mapping[bytes, bytes | None]]
@@ -433,7 +439,7 @@ class IWALFactory(Interface):
     def snapshots(files: IFiles, directory: str) -> set[tuple[int, int]]:
         """Return the index and term of every snapshot that is both recorded and committed in the WAL."""
 
-    def create(files: IFiles, directory: str, metadata: bytes, keeping: Any, **options: Any) -> IWAL:
+    def create(files: IFiles, directory: str, metadata: bytes, keeping: LogOptions, **options: Any) -> IWAL:
         """
         Create a durable WAL that is ready for saves.  Creation is atomic: a crash leaves no partial WAL.
 
@@ -449,7 +455,9 @@ class IWALFactory(Interface):
             OSError: Disk I/O failed.
         """
 
-    def open(files: IFiles, directory: str, index: int, term: int, keeping: Any, **options: Any) -> IWAL:
+    def open(
+        files: IFiles, directory: str, index: int, term: int, keeping: LogOptions, **options: Any
+    ) -> IWAL:
         """
         Lock an existing WAL and open it at a snapshot.  The member calls `IWAL.read_all` next.
 
@@ -522,7 +530,7 @@ class IApplier(Interface):
     on every member.  It must not use clocks, randomness, or anything else that differs between members.
     """
 
-    def apply(request: Any, context: Any) -> Any:
+    def apply(request: Request, context: Entry) -> bytes | Work[bytes]:
         """
         Apply one committed request.
 
@@ -582,7 +590,7 @@ class ICallLink(Interface):
     examples.
     """
 
-    def around(path: str, served: Any) -> Any:
+    def around(path: str, served: Method) -> Method:
         """
         Wrap an RPC method.  Called once per method, before the member starts serving.
 
@@ -905,7 +913,7 @@ class IKV(IReadView):
             FutureRevisionError: ``revision`` is above the current one.
         """
 
-    def hash(revision: int) -> Work[Any]:
+    def hash(revision: int) -> Work[KeyValueHash]:
         """
         Hash the key history up to ``revision`` (0 for the current one), as of the time of this call.
 
@@ -1062,7 +1070,7 @@ class IWatchReceiver(Interface):
 
     ready = Attribute("Whether the receiver can accept more events.")
 
-    def changed(watches: Sequence[Any], batch: Any) -> Sequence[Any]:
+    def changed(watches: Sequence[interest.Watch], batch: events.Batch) -> Sequence[interest.Watch]:
         """
         Handle a batch of events for keys in the watched range.
 
@@ -1075,7 +1083,7 @@ class IWatchReceiver(Interface):
             until `IWatchable.resume`, then catch up from the store's history, starting with this batch.
         """
 
-    def compacted(watch: Any, compact_revision: int) -> None:
+    def compacted(watch: interest.Watch, compact_revision: int) -> None:
         """Handle a watch that was cancelled because its next revision was compacted.  No events follow."""
 
 
@@ -1092,11 +1100,11 @@ class IWatchable(Interface):
     def watch(
         key: bytes,
         end: bytes | None,
-        receiver: Any,
+        receiver: IWatchReceiver,
         start: int = 0,
         name: Any = None,
-        options: Any = None,
-    ) -> Any:
+        options: events.Options | None = None,
+    ) -> interest.Watch:
         """
         Create a watch on a range of keys.
 
@@ -1112,10 +1120,10 @@ class IWatchable(Interface):
             An `IWatch`.  If ``start`` is already compacted, `IWatchReceiver.compacted` is called shortly.
         """
 
-    def cancel(watch: Any) -> None:
+    def cancel(watch: interest.Watch) -> None:
         """Cancel a watch immediately.  Does nothing if the watch has already ended."""
 
-    def resume(receiver: Any) -> None:
+    def resume(receiver: IWatchReceiver) -> None:
         """Resume delivery to a receiver that can accept events again after backpressure."""
 
     def publish() -> None:
@@ -1346,7 +1354,7 @@ class IPeerTransportFactory(Interface):
     help = Attribute("One-line description of the transport.")
     options = Attribute("Maps each option name (lower case, hyphenated) to its `PluginOption`.")
 
-    def open(config: Any, reactor: Any, **options: Any) -> IPeerTransport:
+    def open(config: Config, reactor: Any, **options: Any) -> IPeerTransport:
         """
         Create a member's transport.  It must not listen or connect before `IPeerTransport.start`.
 

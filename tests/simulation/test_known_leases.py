@@ -252,3 +252,10 @@ class InstalledTests(SnapshotScene, LeaseScene):
         answer = self.ask(CompactionRequest(revision=20, physical=True), away)
         self.assertIsInstance(answer, CompactionResponse)
         self.assertEqual(1, len(self.hashes()))
+
+
+class ZeroTests(MembersScene):
+    def test_renew(self):
+        """Every member reports lease 0, which never exists, as gone."""
+        for machine in self.cluster.machines:
+            self.assertEqual(0, self.ask(LeaseKeepAliveRequest(), machine).TTL)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -22,13 +22,15 @@ from twistedetcd.errors import (
     UnsupportedError,
 )
 from twistedetcd.interfaces import Work
-from twistedetcd.protocols.grpc import Call, Method, Receiver, Request
+from twistedetcd.protocols.grpc import Method, Receiver, Request
+from twistedetcd.protocols.grpc.calls import Backlog, Client, ServerCall
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.wait import Rejectable
 from twistedetcd.util.work import begin
 
 _log = Logger()
 
-Handler = Callable[[Call, bytes, Any], None]
+Handler = Callable[[ServerCall, bytes, Any], None]
 """Takes the call, the request's canonical encoding and the request; raises `EtcdError` to refuse it."""
 
 
@@ -70,16 +72,66 @@ def terms(request: Request) -> CallMetadata | None:
     return CallMetadata(require_leader, bad_version, shown, by_gateway)
 
 
-def refuse(call: Any, error: EtcdError) -> None:
+class Origin(NamedTuple):
+    """The client of a call that did not arrive over gRPC."""
+
+    common_name: str | None = None
+    peer: object = None
+
+
+class AdaptedCall(ServerCall):
+    """Base class of the calls that do not arrive over gRPC: JSON, in-process and simulated ones."""
+
+    connection: Client = Origin()
+    queue: Backlog | None = None
+    receiver: Receiver | None = None
+    on_cancelled: Callable[[], None] | None = None
+    again: Callable[[], None] | None = None
+    done = False
+
+    def reply(self, message: bytes) -> None:
+        self.send(message)
+        self.finish()
+
+    def reply_in_parts(self, parts: Sequence[bytes]) -> None:
+        self.reply(b"".join(parts))
+
+    def send_prefixed(self, messages: bytes, count: int = 1) -> int:
+        at = 0
+        while at < len(messages):
+            end = at + 5 + int.from_bytes(messages[at + 1 : at + 5], "big")
+            self.send(messages[at + 5 : end])
+            at = end
+        return 0 if self.queue is None else self.queue.bytes
+
+    def pause(self) -> None:
+        return  # without flow control the receiver buffers requests itself
+
+    resume = pause
+
+    def abandon(self, reason: object = None) -> None:
+        """End the call without a response, because the client has gone, and notify its handler once."""
+        if not self.done:
+            self.done = True
+            self._notify_cancelled()
+
+    def _notify_cancelled(self) -> None:
+        if self.receiver is not None:
+            self.receiver.cancelled()
+        elif self.on_cancelled is not None:
+            self.on_cancelled()
+
+
+def refuse(call: Rejectable, error: EtcdError) -> None:
     """Fail a call or waiter with an etcd error."""
     call.fail(error.code, error.message)
 
 
-def method(member: EtcdServer, request_class: Any, handle: Handler) -> Method:
+def method(member: EtcdServer, request_class: type[Message], handle: Handler) -> Method:
     """Build a unary method that parses the request, checks the metadata and calls ``handle``."""
     parse = request_class.FromString
 
-    def unary(call: Call, raw: bytes) -> None:
+    def unary(call: ServerCall, raw: bytes) -> None:
         try:
             message = parse(raw)
             raw = canonical(message)
@@ -120,7 +172,7 @@ class _NullReceiver:
         pass
 
 
-DEAF: Receiver = _NullReceiver()
+NULL_RECEIVER: Receiver = _NullReceiver()
 
 
 def unsupported(path: str) -> Method:
@@ -130,9 +182,9 @@ def unsupported(path: str) -> Method:
     It fails the call at once, because some clients half-close only after the first response.
     """
 
-    def stream(call: Call) -> Receiver:
+    def stream(call: ServerCall) -> Receiver:
         refuse(call, UnsupportedError(f"{path} is not supported by this version of twistedetcd"))
-        return DEAF
+        return NULL_RECEIVER
 
     return Method(stream=stream)
 
@@ -140,33 +192,36 @@ def unsupported(path: str) -> Method:
 def not_for_learners(member: EtcdServer, served: Method) -> Method:
     """Make a method that a learner refuses."""
 
-    def unary(call: Call, raw: bytes) -> None:
+    def unary(call: ServerCall, raw: bytes) -> None:
         if member.learner:
             refuse(call, NotSupportedForLearnerError())
         else:
             served.unary(call, raw)  # type: ignore[misc]
 
-    def stream(call: Call) -> Receiver:
+    def stream(call: ServerCall) -> Receiver:
         if member.learner:
             refuse(call, NotSupportedForLearnerError())
-            return DEAF
+            return NULL_RECEIVER
         return served.stream(call)  # type: ignore[misc]
 
     return Method(unary=unary) if served.unary is not None else Method(stream=stream)
 
 
-def _failed(call: Call, failure: Failure | None = None) -> None:
+def _failed(call: ServerCall, failure: Failure | None = None) -> None:
     _log.failure("A request failed", failure)
     call.fail(Code.INTERNAL, "internal error")
 
 
 def serve(
-    member: EtcdServer, call: Call, read: Callable[[], Work[list[bytes]]], requests: Iterable[Message] = ()
+    member: EtcdServer,
+    call: ServerCall,
+    read: Callable[[], Work[list[bytes]]],
+    requests: Iterable[Message] = (),
 ) -> None:
     """
     Run a read and send its response, synchronously if it completes in one time slice.
 
-    ``read`` is called again if the response is postponed (see `Call.again`). ``requests`` is for logging.
+    ``read`` is called again if the response is postponed (see ``call.again``). ``requests`` is for logging.
     """
     if call.done:
         return  # cancelled while waiting
@@ -185,7 +240,7 @@ def serve(
 
 
 def _serve_unchecked(
-    member: EtcdServer, call: Call, read: Callable[[], Work[list[bytes]]], requests: Iterable[Message]
+    member: EtcdServer, call: ServerCall, read: Callable[[], Work[list[bytes]]], requests: Iterable[Message]
 ) -> None:
     """Repeat a read whose caller was never checked, unless authentication has been enabled since."""
     if member.auth.enabled:
@@ -201,8 +256,8 @@ def _give_up(reading: Deferred[Any], told: Callable[[], None] | None) -> None:
         told()
 
 
-def answer(call: Call, result: Deferred[Any], reply: Callable[[Any], None] | None = None) -> None:
-    """Complete a call from a Deferred, sending a result through ``reply`` (default: `Call.reply`)."""
+def answer(call: ServerCall, result: Deferred[Any], reply: Callable[[Any], None] | None = None) -> None:
+    """Complete a call from a Deferred; a result goes to ``reply`` (default: `ServerCall.reply`)."""
 
     def failed(failure: Failure) -> None:
         error = failure.value

@@ -7,16 +7,18 @@ Application callbacks run on the member's reactor and must not block.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
+from google.protobuf.message import Message
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.api.calls import CallMetadata
+from twistedetcd.api.calls import AdaptedCall, CallMetadata
+from twistedetcd.api.inprocess import UnaryCall
 from twistedetcd.apply.request import PUT
 from twistedetcd.auth.store import ROOT
 from twistedetcd.errors import Code, EtcdError, StoppedError
@@ -24,7 +26,7 @@ from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.pb.services import METHODS
-from twistedetcd.protocols.grpc.calls import Method, Receiver, Request
+from twistedetcd.protocols.grpc.calls import Method, Request
 from twistedetcd.server.member import EtcdServer
 
 _parse_record = KeyValue.FromString
@@ -34,62 +36,12 @@ TOO_LATE = "context deadline exceeded"
 _NOTHING = Method(unary=lambda call, message: None)
 
 
-class _Connection(NamedTuple):
-    """Placeholder for the connection attributes that handlers read."""
-
-    common_name: str | None = None
-    peer: Any = None
-
-
 class _Queue:
     """Responses that wait for `IOpenCall.resume`."""
 
     def __init__(self) -> None:
         self.messages: deque[bytes] = deque()
         self.bytes = 0
-
-
-class _UnaryCall(Deferred[Any]):
-    """A unary call that is also the Deferred for its response."""
-
-    connection = _Connection()
-    on_cancelled: Callable[[], None] | None = None
-    done = False
-
-    def __init__(self, channel: InProcessChannel, request: Request, parse: Callable[[bytes], Any]) -> None:
-        super().__init__(_UnaryCall._given_up)  # type: ignore[arg-type]
-        self._channel = channel
-        self.request = request
-        self._parse = parse
-
-    def reply(self, message: bytes) -> None:
-        """See `Call.reply`."""
-        if self.done:
-            return
-        self.done = True
-        self._channel.answer(self, self._parse(message))
-
-    def reply_in_parts(self, parts: Sequence[bytes]) -> None:
-        """See `Call.reply_in_parts`."""
-        self.reply(b"".join(parts))
-
-    def fail(self, code: Code, message: str, *more: object) -> None:
-        """See `twistedetcd.protocols.grpc.server.Call.fail`."""
-        if not self.done:
-            self.done = True
-            self._channel.answer(self, Failure(EtcdError.told(code, message)))
-
-    def end(self) -> None:
-        """End the call, since the channel is closed."""
-        self._given_up()
-        if not self.called:
-            self.errback(StoppedError())
-
-    def _given_up(self, _: object = None) -> None:
-        is_answered, self.done = self.done, True
-        self._channel.waiting.pop(self, None)
-        if self.on_cancelled is not None and not is_answered:
-            self.on_cancelled()
 
 
 class _Direct(Deferred[Any]):
@@ -104,7 +56,6 @@ class _Direct(Deferred[Any]):
             self.callback(self.channel.member.store.revision)  # type: ignore[union-attr]
 
     def fail(self, code: Code, message: str, *more: object) -> None:
-        """See `twistedetcd.protocols.grpc.server.Call.fail`."""
         self.channel.waiting.pop(self, None)
         if not self.called:
             self.errback(EtcdError.told(code, message))
@@ -115,32 +66,18 @@ class _Direct(Deferred[Any]):
             self.errback(StoppedError())
 
 
-class _StreamCall:
+class _StreamCall(AdaptedCall):
     """The server side of an in-process streaming call; passes each response to ``take``."""
 
-    connection = _Connection()
-    on_cancelled: Callable[[], None] | None = None
-    receiver: Receiver | None = None
     queue: _Queue | None = None
-    done = False
 
     def __init__(self, request: Request, take: Callable[[bytes], None]) -> None:
         self.request = request
         self._take = take
         self._ending: Callable[[], None] | None = None
-        self.ended: Deferred[None] = Deferred(self._cancelled)
-
-    def reply(self, message: bytes) -> None:
-        """See `Call.reply`."""
-        self.send(message)
-        self.finish()
-
-    def reply_in_parts(self, parts: Sequence[bytes]) -> None:
-        """See `Call.reply_in_parts`."""
-        self.reply(b"".join(parts))
+        self.ended: Deferred[None] = Deferred(self.abandon)
 
     def send(self, message: bytes) -> int:
-        """See `twistedetcd.protocols.grpc.server.Call.send`."""
         if self.done:
             return 0
         if self.queue is not None:
@@ -156,18 +93,10 @@ class _StreamCall:
         except Exception:  # application errors must not reach the member
             self.end(Failure())
 
-    def send_prefixed(self, messages: bytes, count: int = 1) -> int:
-        """See `Call.send_prefixed`."""
-        for message in _cut(messages):
-            self.send(message)
-        return 0 if self.queue is None else self.queue.bytes
-
     def finish(self, trailers: object = ()) -> None:
-        """See `twistedetcd.protocols.grpc.server.Call.finish`."""
         self._finish(None)
 
     def fail(self, code: Code, message: str, *more: object) -> None:
-        """See `twistedetcd.protocols.grpc.server.Call.fail`."""
         self._finish(Failure(EtcdError.told(code, message)))
 
     def _finish(self, outcome: Failure | None) -> None:
@@ -179,13 +108,7 @@ class _StreamCall:
             else:
                 self.ended.callback(outcome)
 
-    def pause(self) -> None:
-        """Do nothing: the receiver buffers requests itself."""
-
-    def resume(self) -> None:
-        """Do nothing: requests are never paused."""
-
-    def go_on(self) -> None:
+    def drain(self) -> None:
         """Deliver the queued responses."""
         queue, self.queue = self.queue, None
         while queue is not None and queue.messages and self.queue is None and not self.ended.called:
@@ -205,25 +128,8 @@ class _StreamCall:
     def end(self, failure: Failure) -> None:
         """Abort the call with a failure."""
         if not self.ended.called:
-            self._cancelled(None)
+            self.abandon()
             self.ended.errback(failure)
-
-    def _cancelled(self, _: object) -> None:
-        if not self.done:
-            self.done = True
-            if self.receiver is not None:
-                self.receiver.cancelled()
-            elif self.on_cancelled is not None:
-                self.on_cancelled()
-
-
-def _cut(messages: bytes) -> Iterator[bytes]:
-    """Split length-prefixed gRPC messages."""
-    at = 0
-    while at < len(messages):
-        end = at + 5 + int.from_bytes(messages[at + 1 : at + 5], "big")
-        yield messages[at + 5 : end]
-        at = end
 
 
 @implementer(IOpenCall)
@@ -235,11 +141,9 @@ class _OpenCall:
         self._method = method
         self.ended = served.ended
         if method.stream is not None:
-            call: Any = served
-            served.receiver = method.stream(call)
+            served.receiver = method.stream(served)
 
-    def send(self, request: Any, lasts: bool = False) -> None:
-        """See `IOpenCall.send`."""
+    def send(self, request: Message, lasts: bool = False) -> None:
         served: Any = self._served
         if served.done:
             return
@@ -251,12 +155,10 @@ class _OpenCall:
             served.receiver.half_closed()
 
     def pause(self) -> None:
-        """See `IOpenCall.pause`."""
         self._served.queue = self._served.queue or _Queue()
 
     def resume(self) -> None:
-        """See `IOpenCall.resume`."""
-        self._served.go_on()
+        self._served.drain()
 
 
 @implementer(IChannel)
@@ -287,7 +189,7 @@ class InProcessChannel:
         }
         self._clock = clock
         self._request = Request(None, None, b"identity", (), None, CallMetadata(False, False, user=user))
-        self.waiting: dict[_UnaryCall | _Direct, None] = {}
+        self.waiting: dict[UnaryCall | _Direct, None] = {}
         self._open: dict[_StreamCall, None] = {}
         self.closed = False
 
@@ -304,13 +206,13 @@ class InProcessChannel:
         self._open.pop(served, None)
         return result
 
-    def call(self, path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
+    def call(self, path: str, request: Message, seconds: float | None = None) -> Deferred[Any]:
         """See `IChannel.call`."""
         parse, method = self._known[path]
         answer: Deferred[Any]
         if method.unary is not None and not self.closed:
-            answer = call = _UnaryCall(self, self._request, parse)
-            method.unary(call, request.SerializeToString())  # type: ignore[arg-type]
+            answer = call = UnaryCall(self._request, parse, self.answer, self._abandoned)
+            method.unary(call, request.SerializeToString())
             self.waiting[call] = None
         else:
             found: list[bytes] = []
@@ -319,7 +221,7 @@ class InProcessChannel:
             answer = waiting.ended.addCallback(lambda _: parse(found[0]))
         return answer if seconds is None else answer.addTimeout(seconds, self._clock, _too_late)
 
-    def answer(self, call: _UnaryCall | _Direct, result: Any) -> None:
+    def answer(self, call: UnaryCall | _Direct, result: Any) -> None:
         """Deliver a call's result, delaying a synchronous one so that loops cannot starve the reactor."""
         if call in self.waiting:
             del self.waiting[call]
@@ -327,7 +229,10 @@ class InProcessChannel:
         else:
             self._clock.callLater(0, self._answer_late, call, result)
 
-    def _answer_late(self, call: _UnaryCall | _Direct, result: Any) -> None:
+    def _abandoned(self, call: UnaryCall) -> None:
+        self.waiting.pop(call, None)
+
+    def _answer_late(self, call: UnaryCall | _Direct, result: Any) -> None:
         self.waiting.pop(call, None)
         if not call.called:
             call.callback(result)

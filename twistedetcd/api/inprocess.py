@@ -1,18 +1,22 @@
-"""Internal KV, lease and watch calls, on which locks and elections are built."""
+"""In-process calls of the API, made by the embedded client and by the lock and election services."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from copy import copy
-from typing import Any
+from typing import Any, TypeVar
 
+from google.protobuf.message import Message
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from twistedetcd.api.calls import AdaptedCall, Handler
 from twistedetcd.api.rpc.kv import KV
 from twistedetcd.api.rpc.lease import LeaseAPI
 from twistedetcd.api.security.access import Access
-from twistedetcd.errors import Code, EtcdError
+from twistedetcd.apply.request import canonical
+from twistedetcd.errors import Code, EtcdError, StoppedError
 from twistedetcd.interfaces import IWatchReceiver
 from twistedetcd.mvcc.events import Options
 from twistedetcd.pb.rpc_pb2 import (
@@ -23,23 +27,74 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
+from twistedetcd.protocols.grpc.calls import Request, ServerCall
 from twistedetcd.server.member import EtcdServer
 
+M = TypeVar("M", bound=Message)
 OPERATIONS_MAX = 10  # more than any transaction of a lock or an election has
 _DELETES = Options(puts=False)
+
+
+class UnaryCall(Deferred[Any], AdaptedCall):
+    """
+    An in-process unary call that is also the Deferred for its response.
+
+    Args:
+        request: The call's metadata.
+        parse: Parses the response.
+        deliver: Fires the Deferred with the response or a failure.
+        abandoned: Called if the caller cancels the call.
+    """
+
+    def __init__(
+        self,
+        request: Request,
+        parse: Callable[[bytes], Message],
+        deliver: Callable[[UnaryCall, Message | Failure], None] = Deferred.callback,
+        abandoned: Callable[[UnaryCall], None] = lambda call: None,
+    ) -> None:
+        Deferred.__init__(self, UnaryCall.abandon)  # type: ignore[arg-type]
+        self.request, self._parse, self._deliver, self._abandoned = request, parse, deliver, abandoned
+
+    def reply(self, message: bytes) -> None:
+        if not self.done:
+            self.done = True
+            self._deliver(self, self._parse(message))
+
+    def send(self, message: bytes) -> int:
+        self.reply(message)
+        return 0
+
+    def finish(self) -> None:
+        self.reply(b"")
+
+    def fail(self, code: Code, message: str, *more: object) -> None:
+        if not self.done:
+            self.done = True
+            self._deliver(self, Failure(EtcdError.told(code, message)))
+
+    def abandon(self, reason: object = None) -> None:
+        self._abandoned(self)
+        super().abandon()
+
+    def end(self) -> None:
+        """Fail the call because its channel is closed."""
+        self.abandon()
+        if not self.called:
+            self.errback(StoppedError())
 
 
 class LocalCalls:
     """Makes internal calls that are validated and authorized like a client's."""
 
-    _call: Any = None
+    _call: ServerCall
 
     def __init__(self, member: EtcdServer, access: Access, lease: LeaseAPI) -> None:
         self.member = member
         self._kv = KV(member, access, OPERATIONS_MAX)
         self._lease = lease
 
-    def of(self, call: Any) -> LocalCalls:
+    def of(self, call: ServerCall) -> LocalCalls:
         """Return a copy that uses the credentials of ``call``."""
         bound = copy(self)
         bound._call = call
@@ -47,10 +102,13 @@ class LocalCalls:
 
     def txn(self, request: TxnRequest) -> Deferred[TxnResponse]:
         """Execute a transaction; raise `EtcdError` if it is rejected."""
-        asked: Any = _InternalCall(TxnResponse, self._call)
-        self._kv.txn(asked, request.SerializeToString(), request)
-        answer: Deferred[TxnResponse] = asked.answer
-        return answer
+        return self._invoke(self._kv.txn, request, TxnResponse)
+
+    def _invoke(self, handle: Handler, request: Message, response_class: type[M]) -> Deferred[M]:
+        call = UnaryCall(self._call.request, response_class.FromString)
+        call.connection = self._call.connection
+        handle(call, canonical(request), request)
+        return call
 
     async def get(self, request: RangeRequest) -> TxnResponse:
         """Perform a linearizable read as a single-operation transaction."""
@@ -58,11 +116,9 @@ class LocalCalls:
 
     async def grant(self, ttl_seconds: int) -> int:
         """Grant a lease and return its ID; raise `EtcdError` if it is rejected."""
-        request = LeaseGrantRequest(TTL=ttl_seconds)
-        asked: Any = _InternalCall(LeaseGrantResponse, self._call)
-        self._lease.grant(asked, request.SerializeToString(), request)
-        response: LeaseGrantResponse = await asked.answer
-        return response.ID
+        return (
+            await self._invoke(self._lease.grant, LeaseGrantRequest(TTL=ttl_seconds), LeaseGrantResponse)
+        ).ID
 
     def gone(self, key: bytes, revision: int) -> Deferred[None]:
         """
@@ -80,30 +136,6 @@ class LocalCalls:
 def _ended(result: Any, watches: Any, watch: Any) -> Any:
     watches.cancel(watch)
     return result
-
-
-class _InternalCall:
-    """An internal call made on behalf of a client call; ``answer`` fires with the response."""
-
-    done = False
-    on_cancelled: Callable[[], None] | None = None
-
-    def __init__(self, response: Any, call: Any) -> None:
-        self._response = response
-        self.request, self.connection = call.request, call.connection
-        self.answer: Deferred[Any] = Deferred()
-
-    def reply(self, message: bytes) -> None:
-        """See `twistedetcd.server.wait.Waiter`."""
-        self.answer.callback(self._response.FromString(message))
-
-    def reply_in_parts(self, parts: Sequence[bytes]) -> None:
-        """See `twistedetcd.protocols.grpc.calls.Call`."""
-        self.reply(b"".join(parts))
-
-    def fail(self, code: Code, message: str) -> None:
-        """See `twistedetcd.server.wait.Waiter`."""
-        self.answer.errback(EtcdError.told(code, message))
 
 
 @implementer(IWatchReceiver)

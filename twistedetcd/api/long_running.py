@@ -15,9 +15,10 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.api.calls import DEAF, check_metadata, refuse
+from twistedetcd.api.calls import NULL_RECEIVER, check_metadata, refuse
 from twistedetcd.errors import Code, EtcdError
-from twistedetcd.protocols.grpc import Call, Method, Receiver
+from twistedetcd.protocols.grpc import Method, Receiver
+from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 
 Serve = Callable[["LongRunningCall", Any], Coroutine["Deferred[Any]", Any, "bytes | None"]]
@@ -40,7 +41,7 @@ class LongRunningCall:
     def __init__(
         self,
         member: EtcdServer,
-        call: Call,
+        call: ServerCall,
         request_class: Any,
         serve: Serve,
         needs_leader: bool,
@@ -66,7 +67,7 @@ class LongRunningCall:
         except DecodeError as error:
             self.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
             return
-        self.go_on(self._serve(request))
+        self.proceed(self._serve(request))
 
     async def _serve(self, request: Any) -> None:
         answer = await self._process(self, request)
@@ -75,13 +76,13 @@ class LongRunningCall:
             self.call.send(answer)
             self.call.finish()
 
-    def gone_out(self) -> Deferred[None]:
+    def drained(self) -> Deferred[None]:
         """Return a Deferred that fires when the send queue has drained."""
-        gone_out: Deferred[None] = Deferred()
-        self.on_writable = lambda: None if gone_out.called else gone_out.callback(None)
-        return gone_out
+        drained: Deferred[None] = Deferred()
+        self.on_writable = lambda: None if drained.called else drained.callback(None)
+        return drained
 
-    def go_on(self, work: Coroutine[Deferred[Any], Any, None]) -> None:
+    def proceed(self, work: Coroutine[Deferred[Any], Any, None]) -> None:
         """Run ``work`` for the client; if it fails, the call ends with the error."""
         Deferred.fromCoroutine(work).addErrback(self._failed)
 
@@ -123,17 +124,17 @@ class LongRunningCall:
         on_gone()
 
 
-def lasting(member: EtcdServer, request_class: Any, serve: Serve, keep_code: bool = False) -> Method:
+def long_running(member: EtcdServer, request_class: Any, serve: Serve, keep_code: bool = False) -> Method:
     """Build a method whose calls are served by `LongRunningCall`."""
 
-    def stream(call: Call) -> Receiver:
+    def stream(call: ServerCall) -> Receiver:
         asked = call.request.terms
         try:
             if asked is not None:
                 check_metadata(member, asked)
         except EtcdError as error:
             refuse(call, error)
-            return DEAF
+            return NULL_RECEIVER
         needs_leader = asked is not None and asked.require_leader
         return LongRunningCall(member, call, request_class, serve, needs_leader, keep_code)
 

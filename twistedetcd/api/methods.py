@@ -49,11 +49,11 @@ def methods(
         changeable: Whether the membership may be changed.
         identity: Identifies callers; uses simple tokens by default.
         passwords: The password hasher; runs in the calling thread by default.
-        links: Call interceptors, outermost first.
+        links: ServerCall interceptors, outermost first.
     """
     access = Access(member, identity or Identity(member.auth, SimpleTokens(member)))
     lease = LeaseAPI(member, access)
-    within = LocalCalls(member, access, lease)
+    local = LocalCalls(member, access, lease)
     options = watch_options or WatchOptions()
     services = {
         "etcdserverpb.KV": {
@@ -65,8 +65,8 @@ def methods(
         "etcdserverpb.Maintenance": Maintenance(member, access).methods(),
         "etcdserverpb.Cluster": ClusterAPI(member, access, changeable).methods(),
         "etcdserverpb.Auth": AuthAPI(member, access, passwords or Passwords(execute)).methods(),
-        "v3lockpb.Lock": LockAPI(within).methods(),
-        "v3electionpb.Election": ElectionAPI(within).methods(),
+        "v3lockpb.Lock": LockAPI(local).methods(),
+        "v3electionpb.Election": ElectionAPI(local).methods(),
         "grpc.health.v1.Health": Health(member).methods(),
     }
     table = {}

@@ -87,8 +87,8 @@ class ApplyLoop:
         self._stopped = False
         self.index, self.term = applied
         self.times = times
-        self.revoking = 0
-        """The lease whose keys the slow entry deletes; 0 for none."""
+        self.revoking: int | None = None
+        """The lease whose keys the current multi-turn entry is deleting, if any."""
 
     def stop(self) -> None:
         """Stop applying. A partly applied entry fails, and its writes must not be committed."""
@@ -245,7 +245,7 @@ class ApplyLoop:
 
     def _apply_backlog(self) -> None:
         self._slow = None
-        self.revoking = 0
+        self.revoking = None
         backlog, self._backlog = self._backlog, deque()
         if backlog:
             self._check_next(backlog[0])

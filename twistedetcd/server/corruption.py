@@ -130,7 +130,7 @@ class CorruptionChecker:
         members = [member for member in self._others() if member in connected]
         body = own.revision.to_bytes(8, "big")
         asked = [self._peers.ask(member, HASH_KV, body, ANSWER_SECONDS) for member in members]
-        answers = await DeferredList([answer.addCallbacks(_parsed, _not_asked) for answer in asked])
+        answers = await DeferredList([answer.addCallback(_parsed).addErrback(_not_asked) for answer in asked])
         found = zip(members, (answer for _, answer in answers), strict=True)
         return own, {
             member: one

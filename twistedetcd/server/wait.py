@@ -10,14 +10,18 @@ from twisted.internet.defer import Deferred
 from twistedetcd.errors import Code, EtcdError
 
 
-class Waiter(Protocol):
-    """Receives the outcome of a request through exactly one method call."""
-
-    def reply(self, message: bytes) -> None:
-        """Receive the encoded response to a successful request."""
+class Rejectable(Protocol):
+    """Anything that waits for a request and can be told that it failed."""
 
     def fail(self, code: Code, message: str) -> None:
-        """Receive the status code and message of a failed request."""
+        """Handle the rejection of the request."""
+
+
+class Waiter(Rejectable, Protocol):
+    """Receives the outcome of a request: either `reply` or ``fail`` is called, once."""
+
+    def reply(self, message: bytes) -> None:
+        """Handle the encoded response."""
 
 
 class Reply:

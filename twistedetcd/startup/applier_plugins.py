@@ -77,7 +77,7 @@ class _PluginApplier:
             raise
         except Exception as error:
             raise self._failure(request, context, error) from error
-        return result if type(result) is bytes else self._finish(result, request, context)
+        return result if isinstance(result, bytes) else self._finish(result, request, context)
 
     def _finish(self, work: Work[bytes], request: Request, entry: Entry) -> Work[bytes]:
         try:

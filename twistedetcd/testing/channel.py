@@ -41,7 +41,7 @@ from twistedetcd.pb.rpc_pb2 import (
     WatchResponse,
 )
 from twistedetcd.pb.services import METHODS
-from twistedetcd.protocols.grpc.calls import Call, Method
+from twistedetcd.protocols.grpc.calls import Method, ServerCall
 
 if TYPE_CHECKING:
     from twisted.trial.unittest import SynchronousTestCase as _Case
@@ -74,7 +74,7 @@ class Served:
         on_writable: Called when the send buffer has drained.
     """
 
-    def __init__(self, path: str, call: Call) -> None:
+    def __init__(self, path: str, call: ServerCall) -> None:
         self.path = path
         self.call = call
         self.requests: list[Any] = []
@@ -124,13 +124,13 @@ class ChannelKit(_Case):
     # Helpers.
 
     def _method(self, path: str) -> Method:
-        def unary(call: Call, message: bytes) -> None:
+        def unary(call: ServerCall, message: bytes) -> None:
             served = stream(call)
             served.message_received(message)
             served.half_closed()
             call.on_cancelled = served.cancelled
 
-        def stream(call: Call) -> Served:
+        def stream(call: ServerCall) -> Served:
             self.served.append(Served(path, call))
             return self.served[-1]
 

@@ -40,6 +40,12 @@ def read(text: str, message: Any) -> Any:
 class MappingTests(SynchronousTestCase):
     """Protobuf's JSON, with the names of the ``.proto`` files."""
 
+    def test_beyond_python(self):
+        """Numbers and names that Python's own parsers choke on are handled like other bad values."""
+        for number in ("9" * 5000, f'"{"9" * 5000}"', "1e" + "9" * 30):
+            self.assertRaises(MappingError, read, f'{{"limit": {number}}}', pb.RangeRequest())
+        self.assertEqual(pb.RangeRequest(), read(r'{"sort_order": "\ud800"}', pb.RangeRequest()))
+
     def test_spellings(self) -> None:
         """Names, numbers, enumerations and base64 have several spellings; what is not known is ignored."""
         expected = pb.RangeRequest(
@@ -131,6 +137,12 @@ class GatewayCase(HTTPCase):
 
 class GatewayTests(GatewayCase):
     """Requests over HTTP."""
+
+    def test_beyond_python(self):
+        """Numbers and names that Python's own parsers choke on are handled like other bad values."""
+        for number in ("9" * 5000, f'"{"9" * 5000}"', "1e" + "9" * 30):
+            self.assertRaises(MappingError, read, f'{{"limit": {number}}}', pb.RangeRequest())
+        self.assertEqual(pb.RangeRequest(), read(r'{"sort_order": "\ud800"}', pb.RangeRequest()))
 
     def test_spellings_of_a_path(self) -> None:
         """A path is the same as a whole URL, as to a proxy, and with letters escaped."""

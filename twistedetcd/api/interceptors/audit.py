@@ -17,7 +17,8 @@ from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import ICallLink
 from twistedetcd.pb.rpc_pb2 import RangeResponse
 from twistedetcd.pb.services import METHODS
-from twistedetcd.protocols.grpc import Call, Method, Receiver
+from twistedetcd.protocols.grpc import Method, Receiver
+from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.request_summary import SUBJECTS_MAX, subjects
 
@@ -78,7 +79,7 @@ class Audit:
         """See `ICallLink.around`."""
         parse = METHODS[path].request.FromString
 
-        def audited(call: Call, about: list[Any]) -> Any:
+        def audited(call: ServerCall, about: list[Any]) -> Any:
             user, began = self.user(call), self.now()
 
             def ended(code: Code, answer: bytes) -> None:
@@ -87,12 +88,12 @@ class Audit:
 
             return EndingCall(call, ended)
 
-        def unary(call: Call, raw: bytes) -> None:
+        def unary(call: ServerCall, raw: bytes) -> None:
             about: list[Any] = []
             notify(lambda: about.extend(_read(parse, raw)))
             served.unary(audited(call, about), raw)  # type: ignore[misc]
 
-        def stream(call: Call) -> Receiver:
+        def stream(call: ServerCall) -> Receiver:
             about: list[Any] = []
             streaming = audited(call, about)
 
@@ -104,7 +105,7 @@ class Audit:
 
         return Method(unary=unary) if served.unary is not None else Method(stream=stream)
 
-    def user(self, call: Any) -> str:
+    def user(self, call: ServerCall) -> str:
         """Return the caller's name. Call this on arrival: a request may invalidate its own token."""
         try:
             return self._identity.caller(call).name

@@ -14,7 +14,8 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from twistedetcd.errors import Code
-from twistedetcd.protocols.grpc import Call, Method, Receiver
+from twistedetcd.protocols.grpc import Method, Receiver
+from twistedetcd.protocols.grpc.calls import ServerCall
 
 _log = Logger()
 
@@ -33,7 +34,7 @@ def notify(observer: Callable[..., object], *arguments: Any) -> None:
 class _CallProxy:
     """Forwards attributes to a call, including those that handlers set."""
 
-    def __init__(self, call: Call) -> None:
+    def __init__(self, call: ServerCall) -> None:
         self._call = call
 
     def __getattr__(self, name: str) -> Any:
@@ -41,7 +42,6 @@ class _CallProxy:
 
     @property
     def again(self) -> Callable[[], None] | None:
-        """See `Call.again`."""
         return self._call.again
 
     @again.setter
@@ -50,7 +50,6 @@ class _CallProxy:
 
     @property
     def on_cancelled(self) -> Callable[[], None] | None:
-        """See `Call.on_cancelled`."""
         return self._call.on_cancelled
 
     @on_cancelled.setter
@@ -67,7 +66,7 @@ class EndingCall(_CallProxy):
         ended: See `Ended`.  If it raises, the exception is logged and the response is still sent.
     """
 
-    def __init__(self, call: Call, ended: Ended) -> None:
+    def __init__(self, call: ServerCall, ended: Ended) -> None:
         super().__init__(call)
         self._ended: Ended | None = ended
 
@@ -78,22 +77,18 @@ class EndingCall(_CallProxy):
             notify(ended, code, answer)
 
     def reply(self, message: bytes) -> None:
-        """See `Call.reply`."""
         self.end(Code.OK, message)
         self._call.reply(message)
 
     def reply_in_parts(self, parts: Sequence[bytes]) -> None:
-        """See `Call.reply_in_parts`."""
         self.end(Code.OK, parts[0])
         self._call.reply_in_parts(parts)
 
     def finish(self, *trailers: Any) -> None:
-        """See `Call.finish`."""
         self.end(Code.OK)
         self._call.finish(*trailers)
 
     def fail(self, code: Code, message: str, *more: Any) -> None:
-        """See `Call.fail`."""
         self.end(code)
         self._call.fail(code, message, *more)
 
@@ -129,7 +124,7 @@ class _IsolatedCall(_CallProxy):
     A wrapper that raises is not bypassed, since its purpose may be to filter responses: the call fails.
     """
 
-    def __init__(self, call: Call, clock: IReactorTime) -> None:
+    def __init__(self, call: ServerCall, clock: IReactorTime) -> None:
         super().__init__(call)
         self._clock = clock
         self.stream_receiver: Receiver | None = None
@@ -155,11 +150,11 @@ class _IsolatedCall(_CallProxy):
 def isolated(served: Method, clock: IReactorTime) -> Method:
     """Protect a method's handler from exceptions in the call wrappers of the interceptors around it."""
 
-    def unary(call: Call, raw: bytes) -> None:
+    def unary(call: ServerCall, raw: bytes) -> None:
         proxy: Any = _IsolatedCall(call, clock)
         served.unary(proxy, raw)  # type: ignore[misc]
 
-    def stream(call: Call) -> Receiver:
+    def stream(call: ServerCall) -> Receiver:
         proxy: Any = _IsolatedCall(call, clock)
         proxy.stream_receiver = receiver = served.stream(proxy)  # type: ignore[misc]
         return receiver

@@ -6,11 +6,12 @@ from collections.abc import Callable
 
 from zope.interface import implementer
 
-from twistedetcd.api.calls import DEAF, refuse
+from twistedetcd.api.calls import NULL_RECEIVER, refuse
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.errors import EtcdError, TooManyOfUserError
 from twistedetcd.interfaces import ICallLink
-from twistedetcd.protocols.grpc import Call, Method, Receiver
+from twistedetcd.protocols.grpc import Method, Receiver
+from twistedetcd.protocols.grpc.calls import ServerCall
 
 NEVER_LIMITED = ("/etcdserverpb.Lease/", "/etcdserverpb.KV/Compact", "/etcdserverpb.Maintenance/Alarm")
 """Exempt methods: they keep leases alive or recover from a full database."""
@@ -36,21 +37,21 @@ class UserLimits:
         if path.startswith(NEVER_LIMITED):
             return served
 
-        def unary(call: Call, raw: bytes) -> None:
+        def unary(call: ServerCall, raw: bytes) -> None:
             if self._may(call):
                 served.unary(call, raw)  # type: ignore[misc]
             else:
                 refuse(call, TooManyOfUserError())
 
-        def stream(call: Call) -> Receiver:
+        def stream(call: ServerCall) -> Receiver:
             if self._may(call):
                 return served.stream(call)  # type: ignore[misc]
             refuse(call, TooManyOfUserError())
-            return DEAF
+            return NULL_RECEIVER
 
         return Method(unary=unary) if served.unary is not None else Method(stream=stream)
 
-    def _may(self, call: Call) -> bool:
+    def _may(self, call: ServerCall) -> bool:
         try:
             name = self._identity.caller(call).name
         except EtcdError:

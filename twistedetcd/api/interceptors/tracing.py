@@ -25,7 +25,8 @@ from twistedetcd.config import Config
 from twistedetcd.errors import Code, MemberError
 from twistedetcd.interfaces import ICallLink
 from twistedetcd.pb.services import METHODS
-from twistedetcd.protocols.grpc import Call, Method, Receiver
+from twistedetcd.protocols.grpc import Method, Receiver
+from twistedetcd.protocols.grpc.calls import ServerCall
 
 RATE_MAX = 1_000_000
 """The denominator of ``--distributed-tracing-sampling-rate``."""
@@ -84,21 +85,21 @@ class Tracing:
         attributes = {"rpc.system": "grpc", "rpc.service": method.service, "rpc.method": method.name}
         name = path.removeprefix("/")
 
-        def begin(call: Call) -> Span:
+        def begin(call: ServerCall) -> Span:
             span = self._tracer.start_span(name, self._caller(call), SpanKind.SERVER, attributes)
             peer = call.connection.peer
             if isinstance(peer, IPv4Address | IPv6Address):
                 span.set_attributes({"net.sock.peer.addr": peer.host, "net.sock.peer.port": peer.port})
             return span
 
-        def unary(call: Call, raw: bytes) -> None:
+        def unary(call: ServerCall, raw: bytes) -> None:
             span = begin(call)
             if span.is_recording():
                 call.on_cancelled = partial(notify, _end, span, Code.CANCELLED)
                 call = _TracedCall(call, span)  # type: ignore[assignment]
             served.unary(call, raw)  # type: ignore[misc]
 
-        def stream(call: Call) -> Receiver:
+        def stream(call: ServerCall) -> Receiver:
             span = begin(call)
             if not span.is_recording():
                 return served.stream(call)  # type: ignore[misc]
@@ -107,7 +108,7 @@ class Tracing:
 
         return Method(unary=unary) if served.unary is not None else Method(stream=stream)
 
-    def _caller(self, call: Call) -> Context:
+    def _caller(self, call: ServerCall) -> Context:
         """Extract the parent span from the request headers, ignoring the process's current span."""
         fields = {
             _FIELDS[name]: value.decode("latin-1") for name, value in call.request.headers if name in _FIELDS
@@ -116,7 +117,7 @@ class Tracing:
 
 
 class _TracedCall(EndingCall):
-    def __init__(self, call: Call, span: Span) -> None:
+    def __init__(self, call: ServerCall, span: Span) -> None:
         super().__init__(call, partial(_end, span))
         self._span = span
 

@@ -15,7 +15,8 @@ from twistedetcd.api.metrics.families import histograms
 from twistedetcd.errors import Code
 from twistedetcd.interfaces import ICallLink
 from twistedetcd.pb.services import METHODS
-from twistedetcd.protocols.grpc import Call, Method, Receiver
+from twistedetcd.protocols.grpc import Method, Receiver
+from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.util.statistics import Histogram
 
 BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
@@ -35,7 +36,7 @@ class CallTimes(Collector):
         times = self._times[path] = Histogram.of_bounds(BOUNDS)
         now = self._now
 
-        def measured(call: Call) -> Any:
+        def measured(call: ServerCall) -> Any:
             since = now()
 
             def ended(code: Code, answer: bytes) -> None:
@@ -43,10 +44,10 @@ class CallTimes(Collector):
 
             return EndingCall(call, ended)
 
-        def unary(call: Call, raw: bytes) -> None:
+        def unary(call: ServerCall, raw: bytes) -> None:
             served.unary(measured(call), raw)  # type: ignore[misc]
 
-        def stream(call: Call) -> Receiver:
+        def stream(call: ServerCall) -> Receiver:
             streaming = measured(call)
             return EndingReceiver(served.stream(streaming), streaming)  # type: ignore[misc]
 

@@ -28,7 +28,8 @@ from twistedetcd.errors import (
 )
 from twistedetcd.pb import rpc_pb2
 from twistedetcd.pb.auth_pb2 import Permission
-from twistedetcd.protocols.grpc import Call, Method
+from twistedetcd.protocols.grpc import Method
+from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import Reply
 
@@ -77,10 +78,10 @@ class AuthAPI:
 
     # Logging in.
 
-    def authenticate(self, call: Call, raw: bytes, request: Any) -> None:
+    def authenticate(self, call: ServerCall, raw: bytes, request: Any) -> None:
         answer(call, Deferred.fromCoroutine(self._authenticate(call, request.name, request.password)))
 
-    async def _authenticate(self, call: Call, name: str, password: str) -> bytes:
+    async def _authenticate(self, call: ServerCall, name: str, password: str) -> bytes:
         await self._member.caught_up()
         while True:
             if not self._auth.enabled:
@@ -92,7 +93,7 @@ class AuthAPI:
                 return response
             # The password may have been changed since it was checked.
 
-    async def _check_password(self, call: Call, name: str, password: str) -> None:
+    async def _check_password(self, call: ServerCall, name: str, password: str) -> None:
         try:
             user = self._auth.user(name)
         except UserNotFoundError:
@@ -110,20 +111,20 @@ class AuthAPI:
         """Build a method that proposes its request unchanged."""
         return method(self._member, request_class, partial(self._change, kind))
 
-    def _change(self, kind: str, call: Call, raw: bytes, request: Any) -> None:
+    def _change(self, kind: str, call: ServerCall, raw: bytes, request: Any) -> None:
         """Propose an auth change. While auth is disabled, first check that all members support it."""
         if self._auth.enabled:
             self._access.propose(kind, raw, request, call)
         else:
             answer(call, Deferred.fromCoroutine(self._change_if_known(kind, call, raw, request)))
 
-    async def _change_if_known(self, kind: str, call: Call, raw: bytes, request: Any) -> bytes:
+    async def _change_if_known(self, kind: str, call: ServerCall, raw: bytes, request: Any) -> bytes:
         await self._member.clustering.capabilities.check(kind)
         reply = Reply()
         self._access.propose(kind, raw, request, call, reply)
         return await reply.done
 
-    def user_add(self, call: Call, raw: bytes, request: Any) -> None:
+    def user_add(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Add a user. Only the password's hash is replicated."""
         if request.options.no_password:
             request.password = request.hashedPassword = ""
@@ -131,18 +132,18 @@ class AuthAPI:
         else:
             self._hash_first(kinds.AUTH_USER_ADD, call, request)
 
-    def user_change_password(self, call: Call, raw: bytes, request: Any) -> None:
+    def user_change_password(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Change a password, replicating only its hash. An empty password is not hashed."""
         if request.password:
             self._hash_first(kinds.AUTH_USER_CHANGE_PASSWORD, call, request)
         else:
             self._change(kinds.AUTH_USER_CHANGE_PASSWORD, call, raw, request)
 
-    def _hash_first(self, kind: str, call: Call, request: Any) -> None:
+    def _hash_first(self, kind: str, call: ServerCall, request: Any) -> None:
         check_length(request.password)
         self._access.for_root(call, lambda: self._hash(kind, call, request))
 
-    def _hash(self, kind: str, call: Call, request: Any) -> None:
+    def _hash(self, kind: str, call: ServerCall, request: Any) -> None:
         def hashed(found: bytes) -> None:
             request.password, request.hashedPassword = "", b64encode(found).decode()
             self._change(kind, call, request.SerializeToString(), request)
@@ -159,7 +160,7 @@ class AuthAPI:
     ) -> Method:
         """Build a method that performs a linearizable read of users or roles."""
 
-        async def reading(call: Call, request: Any) -> bytes:
+        async def reading(call: ServerCall, request: Any) -> bytes:
             member = self._member
             await member.caught_up()
             if self._auth.enabled:
@@ -167,7 +168,7 @@ class AuthAPI:
             header = member.header.field(member.store.revision, member.applied_term)
             return header + read(request).SerializeToString()
 
-        def handle(call: Call, raw: bytes, request: Any) -> None:
+        def handle(call: ServerCall, raw: bytes, request: Any) -> None:
             answer(call, Deferred.fromCoroutine(reading(call, request)))
 
         return method(self._member, request_class, handle)

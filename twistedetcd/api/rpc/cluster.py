@@ -12,7 +12,8 @@ from twistedetcd.api.security.access import Access, check_user
 from twistedetcd.cluster.member import Member
 from twistedetcd.cluster.urls import parse_peer_urls
 from twistedetcd.pb import rpc_pb2
-from twistedetcd.protocols.grpc import Call, Method
+from twistedetcd.protocols.grpc import Method
+from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 
 
@@ -36,42 +37,42 @@ class ClusterAPI:
             }
         return found
 
-    def member_list(self, call: Call, raw: bytes, request: Any) -> None:
+    def member_list(self, call: ServerCall, raw: bytes, request: Any) -> None:
         if request.linearizable:
             answer(call, self._access.linearized(call, check_user), lambda _: self._member_list(call))
         else:
             self._member_list(call)
 
-    def _member_list(self, call: Call) -> None:
+    def _member_list(self, call: ServerCall) -> None:
         call.reply(self._response(rpc_pb2.MemberListResponse(), self._member.cluster.members))
 
-    def member_add(self, call: Call, raw: bytes, request: Any) -> None:
+    def member_add(self, call: ServerCall, raw: bytes, request: Any) -> None:
         urls = parse_peer_urls(request.peerURLs)  # as in etcd, before authorization
         self._access.for_root(call, lambda: self._add(call, urls, request.isLearner))
 
-    def _add(self, call: Call, urls: tuple[str, ...], is_learner: bool) -> None:
+    def _add(self, call: ServerCall, urls: tuple[str, ...], is_learner: bool) -> None:
         member, added = self._member.clustering.membership.add(urls, is_learner)
         response = rpc_pb2.MemberAddResponse(member=_message(member))
         self._answer(call, added, response)
 
-    def member_remove(self, call: Call, raw: bytes, request: Any) -> None:
+    def member_remove(self, call: ServerCall, raw: bytes, request: Any) -> None:
         self._answer(
             call, self._member.clustering.membership.remove(request.ID), rpc_pb2.MemberRemoveResponse()
         )
 
-    def member_update(self, call: Call, raw: bytes, request: Any) -> None:
+    def member_update(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Update a member's peer URLs. Invalid URLs are rejected; in etcd they crash the other members."""
         urls = parse_peer_urls(request.peerURLs)
         updated = self._member.clustering.membership.update(request.ID, urls)
         self._answer(call, updated, rpc_pb2.MemberUpdateResponse())
 
-    def member_promote(self, call: Call, raw: bytes, request: Any) -> None:
+    def member_promote(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Promote a learner through the leader."""
         promoted = self._member.clustering.membership.promote(request.ID)
         response = rpc_pb2.MemberPromoteResponse()
         answer(call, promoted.addCallback(lambda members: self._response(response, members)))
 
-    def _answer(self, call: Call, changed: Deferred[None], response: Any) -> None:
+    def _answer(self, call: ServerCall, changed: Deferred[None], response: Any) -> None:
         answer(call, changed.addCallback(lambda _: self._response(response, self._member.cluster.members)))
 
     def _response(self, response: Any, members: Sequence[Member]) -> bytes:

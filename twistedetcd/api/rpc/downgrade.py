@@ -13,7 +13,8 @@ from twistedetcd.cluster.version import check_downgrade, parse_target
 from twistedetcd.errors import UnknownMethodError
 from twistedetcd.pb.membership_pb2 import DowngradeInfoSetRequest
 from twistedetcd.pb.rpc_pb2 import DowngradeRequest, DowngradeResponse
-from twistedetcd.protocols.grpc import Call, Method
+from twistedetcd.protocols.grpc import Method
+from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 
 
@@ -27,8 +28,8 @@ class DowngradeAPI:
     def method(self) -> Method:
         return method(self._member, DowngradeRequest, self.downgrade)
 
-    def downgrade(self, call: Call, raw: bytes, request: Any) -> None:
-        """Downgrade: the leader lowers or raises the cluster version later; see `server.versions`."""
+    def downgrade(self, call: ServerCall, raw: bytes, request: Any) -> None:
+        """Validate, enable or cancel a downgrade; the leader changes the cluster version later."""
         if request.action not in DowngradeRequest.DowngradeAction.values():
             raise UnknownMethodError
         if request.action != DowngradeRequest.CANCEL:
@@ -52,7 +53,7 @@ class DowngradeAPI:
             return None
         return DowngradeInfoSetRequest(enabled=True, ver=str(target))
 
-    def _process(self, call: Call, wanted: DowngradeInfoSetRequest | None) -> None:
+    def _process(self, call: ServerCall, wanted: DowngradeInfoSetRequest | None) -> None:
         member = self._member
         if wanted is not None:
             member.propose(kinds.DOWNGRADE_INFO_SET, wanted.SerializeToString(), wanted, call)

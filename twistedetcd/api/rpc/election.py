@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.defer import CancelledError
 
 from twistedetcd.api.inprocess import LocalCalls
-from twistedetcd.api.long_running import LongRunningCall, lasting
+from twistedetcd.api.long_running import LongRunningCall, long_running
 from twistedetcd.api.rpc.observe import Observer
 from twistedetcd.api.rpc.queue import TTL_SECONDS, Candidate, created_at, delete_candidate, first_in
 from twistedetcd.errors import (
@@ -34,30 +34,30 @@ from twistedetcd.protocols.grpc import Method
 class ElectionAPI:
     """The Election service, built on KV and lease calls."""
 
-    def __init__(self, within: LocalCalls) -> None:
-        self._within = within
+    def __init__(self, local: LocalCalls) -> None:
+        self._local = local
 
     def methods(self) -> dict[str, Method]:
-        member = self._within.member
+        member = self._local.member
         return {
-            "Campaign": lasting(member, CampaignRequest, self.campaign),
-            "Proclaim": lasting(member, ProclaimRequest, self.proclaim),
-            "Leader": lasting(member, LeaderRequest, self.leader),
-            "Observe": lasting(member, LeaderRequest, self.observe),
-            "Resign": lasting(member, ResignRequest, self.resign),
+            "Campaign": long_running(member, CampaignRequest, self.campaign),
+            "Proclaim": long_running(member, ProclaimRequest, self.proclaim),
+            "Leader": long_running(member, LeaderRequest, self.leader),
+            "Observe": long_running(member, LeaderRequest, self.observe),
+            "Resign": long_running(member, ResignRequest, self.resign),
         }
 
     async def campaign(self, call: LongRunningCall, request: Any) -> bytes:
         """Join an election and respond once the caller is the leader."""
-        within = self._within.of(call.call)
-        lease = request.lease or await within.grant(TTL_SECONDS)
-        candidate = Candidate(within, request.name, lease)
+        local = self._local.of(call.call)
+        lease = request.lease or await local.grant(TTL_SECONDS)
+        candidate = Candidate(local, request.name, lease)
         call.on_gone = candidate.cancel
         before = await candidate.enter(request.value)
         leader = LeaderKey(name=request.name, key=candidate.key, rev=candidate.revision, lease=lease)
         try:
             if before is not None and before.value != request.value:
-                await self._proclaim(within, leader, request.value)
+                await self._proclaim(local, leader, request.value)
             await candidate.turn()
         except (CancelledError, EtcdError):
             await candidate.leave()
@@ -72,20 +72,20 @@ class ElectionAPI:
         """Proclaim: set the leader's value."""
         if not request.HasField("leader"):
             raise MissingLeaderKeyError
-        done = await self._proclaim(self._within.of(call.call), request.leader, request.value)
+        done = await self._proclaim(self._local.of(call.call), request.leader, request.value)
         return ProclaimResponse(header=done.header).SerializeToString()
 
-    async def _proclaim(self, within: LocalCalls, leader: LeaderKey, value: bytes) -> TxnResponse:
-        lease = leader.lease or await within.grant(TTL_SECONDS)
+    async def _proclaim(self, local: LocalCalls, leader: LeaderKey, value: bytes) -> TxnResponse:
+        lease = leader.lease or await local.grant(TTL_SECONDS)
         put = RequestOp(request_put=PutRequest(key=leader.key, value=value, lease=lease))
-        done = await within.txn(TxnRequest(compare=[created_at(leader.key, leader.rev)], success=[put]))
+        done = await local.txn(TxnRequest(compare=[created_at(leader.key, leader.rev)], success=[put]))
         if not done.succeeded:
             raise ElectionNotLeaderError
         return done
 
     async def leader(self, call: LongRunningCall, request: Any) -> bytes:
         """Leader: return the current leader."""
-        found = await self._within.of(call.call).get(first_in(request.name))
+        found = await self._local.of(call.call).get(first_in(request.name))
         kvs = found.responses[0].response_range.kvs
         if not kvs:
             raise ElectionNoLeaderError
@@ -93,11 +93,11 @@ class ElectionAPI:
 
     async def observe(self, call: LongRunningCall, request: Any) -> None:
         """Observe: send the current leader, each value that it proclaims, and each next leader."""
-        await Observer(self._within.of(call.call), call, request.name).find()
+        await Observer(self._local.of(call.call), call, request.name).find()
 
     async def resign(self, call: LongRunningCall, request: Any) -> bytes:
         """Resign: delete the leader or candidate; no error if it is gone already."""
         if not request.HasField("leader"):
             raise MissingLeaderKeyError
-        done = await self._within.of(call.call).txn(delete_candidate(request.leader.key, request.leader.rev))
+        done = await self._local.of(call.call).txn(delete_candidate(request.leader.key, request.leader.rev))
         return ResignResponse(header=done.header).SerializeToString()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from twistedetcd.api.calls import method
-from twistedetcd.api.long_running import LongRunningCall, lasting
+from twistedetcd.api.long_running import LongRunningCall, long_running
 from twistedetcd.errors import EtcdError, UnknownServiceNameError
 from twistedetcd.pb.health_pb2 import (
     HealthCheckRequest,
@@ -13,7 +13,8 @@ from twistedetcd.pb.health_pb2 import (
     HealthListRequest,
     HealthListResponse,
 )
-from twistedetcd.protocols.grpc import Call, Method
+from twistedetcd.protocols.grpc import Method
+from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 
 
@@ -27,15 +28,15 @@ class Health:
         return {
             "Check": method(self._member, HealthCheckRequest, self.check),
             "List": method(self._member, HealthListRequest, self.list),
-            "Watch": lasting(self._member, HealthCheckRequest, self.watch, keep_code=True),
+            "Watch": long_running(self._member, HealthCheckRequest, self.watch, keep_code=True),
         }
 
-    def check(self, call: Call, raw: bytes, request: Any) -> None:
+    def check(self, call: ServerCall, raw: bytes, request: Any) -> None:
         if request.service:
             raise UnknownServiceNameError
         call.reply(_status(HealthCheckResponse.SERVING))
 
-    def list(self, call: Call, raw: bytes, request: Any) -> None:
+    def list(self, call: ServerCall, raw: bytes, request: Any) -> None:
         response = HealthListResponse()
         response.statuses[""].status = HealthCheckResponse.SERVING
         call.reply(response.SerializeToString())

@@ -21,8 +21,8 @@ from twistedetcd.auth.store import Caller
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import ITransaction, Work
 from twistedetcd.pb.rpc_pb2 import CompactionRequest, DeleteRangeRequest, RangeRequest, TxnRequest
-from twistedetcd.protocols.grpc import Call, Method
-from twistedetcd.protocols.grpc.calls import SMALL_MESSAGE_BYTES
+from twistedetcd.protocols.grpc import Method
+from twistedetcd.protocols.grpc.calls import SMALL_MESSAGE_BYTES, ServerCall
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import Callback
 from twistedetcd.util.work import Pace
@@ -57,7 +57,7 @@ class KV:
 
     # These repeat the code of `method` to save its cost, which every request would pay.
 
-    def put(self, call: Call, raw: bytes) -> None:
+    def put(self, call: ServerCall, raw: bytes) -> None:
         try:
             request = read_put(raw)
             if call.request.terms is not None:
@@ -74,7 +74,7 @@ class KV:
         except DecodeError as error:
             call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
 
-    def range(self, call: Call, raw: bytes) -> None:
+    def range(self, call: ServerCall, raw: bytes) -> None:
         try:
             if call.request.terms is not None:
                 check_metadata(self._member, call.request.terms)
@@ -109,7 +109,7 @@ class KV:
         except DecodeError as error:
             call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
 
-    def _get(self, call: Call, key: bytes) -> None:
+    def _get(self, call: ServerCall, key: bytes) -> None:
         if (
             self._auth.enabled
             and self._caller(call, lambda caller: self._auth.check(caller, READ, key)) is None
@@ -123,7 +123,7 @@ class KV:
             call.again = partial(self._get, call, key)
         call.reply(response)
 
-    def _caller(self, call: Call, check: Check) -> Caller | None:
+    def _caller(self, call: ServerCall, check: Check) -> Caller | None:
         """Authorize a read after catching up. Return the caller, or fail the call and return ``None``."""
         try:
             return self._access.check(call, check)
@@ -133,7 +133,7 @@ class KV:
 
     def _serve(
         self,
-        call: Call,
+        call: ServerCall,
         read: Callable[[], Work[list[bytes]]],
         requests: Iterable[Message],
         caller: Caller | None,
@@ -144,7 +144,7 @@ class KV:
             unless_changed, revision = self._access.unless_changed, caller.revision
             serve(self._member, call, lambda: unless_changed(read(), revision), requests)
 
-    def _range(self, call: Call, request: RangeRequest) -> None:
+    def _range(self, call: ServerCall, request: RangeRequest) -> None:
         caller = None
         if self._auth.enabled:
             caller = self._caller(call, lambda caller: self._access.may.range(caller, request))
@@ -163,11 +163,11 @@ class KV:
     def _header_of(self, view: ITransaction) -> bytes:
         return self._header.field(view.revision, self._member.applied_term)
 
-    def delete_range(self, call: Call, raw: bytes, request: DeleteRangeRequest) -> None:
+    def delete_range(self, call: ServerCall, raw: bytes, request: DeleteRangeRequest) -> None:
         check_delete_range(request)
         self._access.propose(kinds.DELETE_RANGE, raw, request, call)
 
-    def txn(self, call: Call, raw: bytes, request: TxnRequest) -> None:
+    def txn(self, call: ServerCall, raw: bytes, request: TxnRequest) -> None:
         transaction = txn.take_apart(request, self._txn_operations_max)
         check_txn(transaction, self._txn_operations_max)
         if txn.is_read_only(transaction):
@@ -175,7 +175,7 @@ class KV:
         else:
             self._access.propose(kinds.TXN, raw, transaction, call)
 
-    def _begin_to_read_txn(self, call: Call, transaction: Transaction) -> None:
+    def _begin_to_read_txn(self, call: ServerCall, transaction: Transaction) -> None:
         if txn.is_serializable(transaction):
             self._access.admit(
                 call,
@@ -188,7 +188,7 @@ class KV:
         else:
             self._member.read(self._read_txn, call, transaction)
 
-    def _read_txn(self, call: Call, transaction: Transaction) -> None:
+    def _read_txn(self, call: ServerCall, transaction: Transaction) -> None:
         caller = None
         if self._auth.enabled:
             caller = self._caller(call, lambda caller: self._access.may.txn(caller, transaction))
@@ -204,14 +204,14 @@ class KV:
             view.end()
         return responses.txn_parts(self._header_of(view), succeeded, results)
 
-    def compact(self, call: Call, raw: bytes, request: CompactionRequest) -> None:
+    def compact(self, call: ServerCall, raw: bytes, request: CompactionRequest) -> None:
         """Compact the history. A physical compaction responds once the deletions are on disk."""
         waiter: Any = call
         if request.physical:
             waiter = Callback(call, lambda response: self._when_gone(call, response))
         self._access.propose(kinds.COMPACTION, raw, request, call, waiter)
 
-    def _when_gone(self, call: Call, response: bytes) -> None:
+    def _when_gone(self, call: ServerCall, response: bytes) -> None:
         gone = self._member.compactions.idle()
         gone.addCallback(lambda _: self._member.committed_to_disk())
         answer(call, gone.addCallback(lambda _: response))

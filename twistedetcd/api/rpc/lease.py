@@ -9,7 +9,7 @@ from typing import Any
 from google.protobuf.message import DecodeError
 from twisted.internet.defer import Deferred
 
-from twistedetcd.api.calls import DEAF, answer, check_metadata, method, refuse, serve
+from twistedetcd.api.calls import NULL_RECEIVER, answer, check_metadata, method, refuse, serve
 from twistedetcd.api.security.access import Access, check_user
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.permissions import READ, WRITE
@@ -27,7 +27,8 @@ from twistedetcd.pb.rpc_pb2 import (
     LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
 )
-from twistedetcd.protocols.grpc import Call, Method, Receiver
+from twistedetcd.protocols.grpc import Method, Receiver
+from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.util.work import SLICE_KEYS
 
@@ -62,27 +63,27 @@ class LeaseAPI:
             "LeaseLeases": method(member, LeaseLeasesRequest, self.leases),
         }
 
-    def grant(self, call: Call, raw: bytes, request: Any) -> None:
+    def grant(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """LeaseGrant; if the client gives no id, one is chosen before the request is replicated."""
         if not request.ID:
             request.ID = self._member.new_id()
             raw = request.SerializeToString()
         self._access.propose(kinds.LEASE_GRANT, raw, request, call)
 
-    def revoke(self, call: Call, raw: bytes, request: Any) -> None:
+    def revoke(self, call: ServerCall, raw: bytes, request: Any) -> None:
         self._access.propose(kinds.LEASE_REVOKE, raw, request, call)
 
-    def keep_alive(self, call: Call) -> Receiver:
+    def keep_alive(self, call: ServerCall) -> Receiver:
         asked = call.request.terms
         try:
             if asked is not None:
                 check_metadata(self._member, asked)
         except EtcdError as error:
             refuse(call, error)
-            return DEAF
+            return NULL_RECEIVER
         return _KeepAlive(call, self._member, self._access, asked is not None and asked.require_leader)
 
-    def time_to_live(self, call: Call, raw: bytes, request: Any) -> None:
+    def time_to_live(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """LeaseTimeToLive: asks the leader; -1 for a lease that does not exist."""
         if self._leases.here:
             self._leases.when_applied(
@@ -91,7 +92,7 @@ class LeaseAPI:
         else:
             answer(call, Deferred.fromCoroutine(self._told_by_leader(call, raw)))
 
-    async def _told_by_leader(self, call: Call, raw: bytes) -> bytes:
+    async def _told_by_leader(self, call: ServerCall, raw: bytes) -> bytes:
         response = await self._member.ask_leader(TIME_TO_LIVE, raw)
         try:
             found = LeaseTimeToLiveResponse.FromString(response)
@@ -102,7 +103,7 @@ class LeaseAPI:
             self._access.check(call, lambda caller: self._access.may.keys(caller, found.keys, READ))
         return self._header() + response
 
-    def _time_to_live(self, call: Call, request: Any) -> None:
+    def _time_to_live(self, call: ServerCall, request: Any) -> None:
         try:
             if self._access.auth.enabled and request.keys:
                 self._access.check(call, lambda caller: self._access.may.lease(caller, request.ID, READ))
@@ -119,7 +120,7 @@ class LeaseAPI:
         except DecodeError as error:
             raise BadAnswerError from error
 
-        def go_on() -> None:
+        def proceed() -> None:
             try:
                 work = self._described(b"", request)
             except EtcdError:
@@ -127,7 +128,7 @@ class LeaseAPI:
             else:
                 self._member.read_slowly(work).addCallback(b"".join).chainDeferred(done)
 
-        self._leases.when_applied(go_on, done.errback)
+        self._leases.when_applied(proceed, done.errback)
         return done
 
     def _described(self, header: bytes, request: Any) -> Work[list[bytes]]:
@@ -152,14 +153,14 @@ class LeaseAPI:
             keys = lessor.keys(lease_id, SLICE_KEYS, keys[-1])
         return parts
 
-    def leases(self, call: Call, raw: bytes, request: Any) -> None:
+    def leases(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """LeaseLeases: lists this member's own leases, without asking the leader."""
         if not self._access.auth.enabled:
             serve(self._member, call, partial(self._listing, None))
             return
         self._access.admit(call, check_user, partial(self._list, call), partial(refuse, call))
 
-    def _list(self, call: Call, caller: Caller | None) -> None:
+    def _list(self, call: ServerCall, caller: Caller | None) -> None:
         unless_changed, revision = self._access.unless_changed, self._access.auth.revision
         serve(self._member, call, lambda: unless_changed(self._listing(caller), revision))
 
@@ -193,7 +194,7 @@ class _KeepAlive:
     quorum. Responses are sent in request order, with the revision at which each renewal began.
     """
 
-    def __init__(self, call: Call, member: EtcdServer, access: Access, needs_leader: bool) -> None:
+    def __init__(self, call: ServerCall, member: EtcdServer, access: Access, needs_leader: bool) -> None:
         self._call = call
         self._member = member
         self._access = access

@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.defer import CancelledError
 
 from twistedetcd.api.inprocess import LocalCalls
-from twistedetcd.api.long_running import LongRunningCall, lasting
+from twistedetcd.api.long_running import LongRunningCall, long_running
 from twistedetcd.api.rpc.queue import TTL_SECONDS, Candidate
 from twistedetcd.errors import EtcdError, SessionExpiredError
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, RequestOp, TxnRequest
@@ -18,21 +18,21 @@ from twistedetcd.protocols.grpc import Method
 class LockAPI:
     """The Lock service, built on KV and lease calls."""
 
-    def __init__(self, within: LocalCalls) -> None:
-        self._within = within
+    def __init__(self, local: LocalCalls) -> None:
+        self._local = local
 
     def methods(self) -> dict[str, Method]:
-        member = self._within.member
+        member = self._local.member
         return {
-            "Lock": lasting(member, LockRequest, self.lock),
-            "Unlock": lasting(member, UnlockRequest, self.unlock),
+            "Lock": long_running(member, LockRequest, self.lock),
+            "Unlock": long_running(member, UnlockRequest, self.unlock),
         }
 
     async def lock(self, call: LongRunningCall, request: Any) -> bytes:
         """Acquire a lock and respond once the caller holds it."""
-        within = self._within.of(call.call)
-        lease = request.lease or await within.grant(TTL_SECONDS)
-        candidate = Candidate(within, request.name, lease)
+        local = self._local.of(call.call)
+        lease = request.lease or await local.grant(TTL_SECONDS)
+        candidate = Candidate(local, request.name, lease)
         call.on_gone = candidate.cancel
         before = await candidate.enter(b"")
         found = candidate.entered
@@ -59,5 +59,5 @@ class LockAPI:
     async def unlock(self, call: LongRunningCall, request: Any) -> bytes:
         """Unlock: delete the key, without a check of its owner."""
         delete = RequestOp(request_delete_range=DeleteRangeRequest(key=request.key))
-        done = await self._within.of(call.call).txn(TxnRequest(success=[delete]))
+        done = await self._local.of(call.call).txn(TxnRequest(success=[delete]))
         return UnlockResponse(header=done.header).SerializeToString()

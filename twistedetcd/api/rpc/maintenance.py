@@ -19,7 +19,8 @@ from twistedetcd.config import ETCD_VERSION
 from twistedetcd.errors import BackendError, EtcdError, UnknownActionError, UnsupportedError
 from twistedetcd.mvcc.hash import KeyValueHash, hash_others
 from twistedetcd.pb import rpc_pb2
-from twistedetcd.protocols.grpc import Call, Method
+from twistedetcd.protocols.grpc import Method
+from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import Reply
 
@@ -46,7 +47,7 @@ class Maintenance:
             "Defragment": method(member, rpc_pb2.DefragmentRequest, self.defragment),
         }
 
-    def status(self, call: Call, raw: bytes, request: Any) -> None:
+    def status(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Report this member's local status without contacting its peers."""
         member = self._member
         raft = member.node.raft.status()
@@ -74,7 +75,7 @@ class Maintenance:
         )
         call.reply(self._header() + response.SerializeToString())
 
-    def hash(self, call: Call, raw: bytes, request: Any) -> None:
+    def hash(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Hash all replicated state; see `hash_others`."""
         member, header = self._member, self._header()
 
@@ -85,7 +86,7 @@ class Maintenance:
         hashed.addCallback(lambda keys: member.read_slowly(hash_others(member.pending, keys.hash)))
         answer(call, hashed.addCallback(response))
 
-    def hash_kv(self, call: Call, raw: bytes, request: Any) -> None:
+    def hash_kv(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Hash the key-value history. The header has the revision at which the call arrived."""
         header = self._header()
 
@@ -97,11 +98,11 @@ class Maintenance:
 
         answer(call, self._member.hash(request.revision).addCallback(response))
 
-    def move_leader(self, call: Call, raw: bytes, request: Any) -> None:
+    def move_leader(self, call: ServerCall, raw: bytes, request: Any) -> None:
         moved = self._member.clustering.move_leader(request.targetID)
         answer(call, moved.addCallback(lambda _: rpc_pb2.MoveLeaderResponse().SerializeToString()))
 
-    def alarm(self, call: Call, raw: bytes, request: Any) -> None:
+    def alarm(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Alarm: every user may see the alarms; root may raise and disarm them."""
         if request.action == rpc_pb2.AlarmRequest.GET:
             self._access.for_users(call, lambda: answer(call, self._alarms(call, request)))
@@ -110,7 +111,7 @@ class Maintenance:
         else:
             raise UnknownActionError
 
-    def _alarms(self, call: Call, request: Any) -> Deferred[bytes]:
+    def _alarms(self, call: ServerCall, request: Any) -> Deferred[bytes]:
         def response(_: object) -> bytes:
             alarms = self._member.alarms.active(request.alarm)
             return self._header() + rpc_pb2.AlarmResponse(alarms=alarms).SerializeToString()
@@ -128,7 +129,7 @@ class Maintenance:
 
         return known.addCallback(propose)
 
-    def defragment(self, call: Call, raw: bytes, request: Any) -> None:
+    def defragment(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Defragment this member's backend while it continues to serve requests."""
         defragmentation = self._member.defragmentation
         if defragmentation is None:

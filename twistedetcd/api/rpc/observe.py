@@ -28,9 +28,9 @@ class Observer:
 
     _log = Logger()
 
-    def __init__(self, within: LocalCalls, call: LongRunningCall, name: bytes) -> None:
-        self._within = within
-        self._watches = within.member.watches
+    def __init__(self, local: LocalCalls, call: LongRunningCall, name: bytes) -> None:
+        self._local = local
+        self._watches = local.member.watches
         self._call = call
         self._name = name
         self._watch: Any = None
@@ -40,7 +40,7 @@ class Observer:
     async def find(self) -> None:
         """Find and watch the leader. As in etcd, a failed read ends the stream with status OK."""
         try:
-            found = await self._within.get(first_in(self._name))
+            found = await self._local.get(first_in(self._name))
         except EtcdError as error:
             self._log.debug("An election cannot be observed: {reason}", reason=error.message)
             self._call.finish()
@@ -82,10 +82,10 @@ class Observer:
 
     def _find_again(self) -> None:
         self._stop()
-        self._call.go_on(self.find())
+        self._call.proceed(self.find())
 
     def _send(self, revision: int, leader: KeyValue) -> None:
-        member = self._within.member
+        member = self._local.member
         header = ResponseHeader(
             cluster_id=member.cluster_id,
             member_id=member.identity.id,

@@ -60,8 +60,8 @@ class Candidate:
 
     entered: TxnResponse
 
-    def __init__(self, within: LocalCalls, name: bytes, lease: int) -> None:
-        self._within = within
+    def __init__(self, local: LocalCalls, name: bytes, lease: int) -> None:
+        self._local = local
         self._name = name
         self._lease = lease
         self.key = prefix_of(name)[0] + b"%x" % lease
@@ -74,7 +74,7 @@ class Candidate:
         put = RequestOp(request_put=PutRequest(key=self.key, value=value, lease=self._lease))
         get = RequestOp(request_range=RangeRequest(key=self.key))
         first = RequestOp(request_range=first_in(self._name))
-        self.entered = entered = await self._within.txn(
+        self.entered = entered = await self._local.txn(
             TxnRequest(compare=[created_at(self.key, 0)], success=[put, first], failure=[get, first])
         )
         before = None if entered.succeeded else entered.responses[0].response_range.kvs[0]
@@ -106,18 +106,18 @@ class Candidate:
         while True:
             if self._cancelled:
                 raise CancelledError
-            found = await self._within.get(before)
+            found = await self._local.get(before)
             kvs = found.responses[0].response_range.kvs
             if not kvs:
                 return
             if not self._cancelled:
-                self._waiting = self._within.gone(kvs[0].key, found.header.revision)
+                self._waiting = self._local.gone(kvs[0].key, found.header.revision)
                 await self._waiting
                 self._waiting = None
 
     async def still_there(self) -> TxnResponse | None:
         """Read the candidate's key; returns the response, or ``None`` if the candidate has lost its place."""
-        found = await self._within.get(RangeRequest(key=self.key))
+        found = await self._local.get(RangeRequest(key=self.key))
         kvs = found.responses[0].response_range.kvs
         return found if kvs and kvs[0].create_revision == self.revision else None
 
@@ -130,6 +130,6 @@ class Candidate:
     async def leave(self) -> None:
         """Delete the candidate's key; on failure, leave it to expire with its lease."""
         try:
-            await self._within.txn(delete_candidate(self.key, self.revision))
+            await self._local.txn(delete_candidate(self.key, self.revision))
         except EtcdError:
             return

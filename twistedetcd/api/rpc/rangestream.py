@@ -8,7 +8,7 @@ from typing import Any
 from twisted.internet.defer import CancelledError
 from twisted.internet.task import deferLater
 
-from twistedetcd.api.long_running import LongRunningCall, lasting
+from twistedetcd.api.long_running import LongRunningCall, long_running
 from twistedetcd.api.rpc.checks import check_range
 from twistedetcd.api.security.access import Access
 from twistedetcd.apply import responses
@@ -37,7 +37,7 @@ class RangeStreamAPI:
         self._piece_bytes = piece_bytes
 
     def method(self) -> Method:
-        return lasting(self._member, RangeRequest, self.stream, keep_code=True)
+        return long_running(self._member, RangeRequest, self.stream, keep_code=True)
 
     async def stream(self, call: LongRunningCall, request: Any) -> bytes:
         """
@@ -95,7 +95,7 @@ class RangeStreamAPI:
 
     async def _send(self, call: LongRunningCall, piece: bytes) -> None:
         if call.call.send(piece):
-            await call.gone_out()
+            await call.drained()
         await deferLater(self._member.clock, 0)
         if call.call.done:
             raise CancelledError

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from twistedetcd.api.long_running import LongRunningCall, lasting
+from twistedetcd.api.long_running import LongRunningCall, long_running
 from twistedetcd.api.security.access import Access
 from twistedetcd.errors import BackendError, SnapshotBrokenOffError, TooManyRequestsError
 from twistedetcd.interfaces import IImage
@@ -39,7 +39,7 @@ class SnapshotAPI:
         self._in_flight = 0
 
     def method(self) -> Method:
-        return lasting(self._member, SnapshotRequest, self.snapshot, keep_code=True)
+        return long_running(self._member, SnapshotRequest, self.snapshot, keep_code=True)
 
     async def snapshot(self, call: LongRunningCall, request: Any) -> bytes:
         """
@@ -88,7 +88,7 @@ class SnapshotAPI:
                     sent += len(blob)
                     waiting = call.call.send(_message(blob, size - sent, version))
                 if waiting:
-                    await call.gone_out()
+                    await call.drained()
                 await deferLater(self._member.clock, 0)
         finally:
             image.close()

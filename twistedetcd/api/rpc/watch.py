@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 from twisted.internet.interfaces import IDelayedCall
 from zope.interface import implementer
 
-from twistedetcd.api.calls import DEAF, check_metadata, refuse
+from twistedetcd.api.calls import NULL_RECEIVER, check_metadata, refuse
 from twistedetcd.api.rpc import watchbytes
 from twistedetcd.api.rpc.watchbytes import CANCELED, CREATED, Told, id_field
 from twistedetcd.api.security.access import Access
@@ -31,7 +31,8 @@ from twistedetcd.errors import (
 from twistedetcd.interfaces import IWatchReceiver
 from twistedetcd.mvcc.events import Batch, Options
 from twistedetcd.pb.rpc_pb2 import WatchCreateRequest, WatchRequest
-from twistedetcd.protocols.grpc import Call, Method, Receiver
+from twistedetcd.protocols.grpc import Method, Receiver
+from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 
 QUEUE_BYTES_MAX = 256 * 1024
@@ -72,14 +73,14 @@ class WatchAPI:
     def methods(self) -> dict[str, Method]:
         return {"Watch": Method(stream=self.watch)}
 
-    def watch(self, call: Call) -> Receiver:
+    def watch(self, call: ServerCall) -> Receiver:
         needs_leader = False
         if call.request.terms is not None:
             try:
                 check_metadata(self.member, call.request.terms)
             except EtcdError as error:
                 refuse(call, error)
-                return DEAF
+                return NULL_RECEIVER
             needs_leader = call.request.terms.require_leader
         return WatchStream(self, call, needs_leader)
 
@@ -121,7 +122,7 @@ class _Watched:
 class WatchStream:
     """A Watch stream: handles the client's requests and sends the events of its watches."""
 
-    def __init__(self, api: WatchAPI, call: Call, needs_leader: bool) -> None:
+    def __init__(self, api: WatchAPI, call: ServerCall, needs_leader: bool) -> None:
         self._api = api
         self._member = api.member
         self._store = api.member.store

@@ -20,6 +20,7 @@ from twistedetcd.apply.permissions import Permissions
 from twistedetcd.auth.store import NOBODY, Caller
 from twistedetcd.errors import AuthOldRevisionError, Code, EtcdError, UserEmptyError
 from twistedetcd.interfaces import Work
+from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import Waiter
 
@@ -39,7 +40,7 @@ class Access:
         self.auth = member.auth
         self.may = Permissions(member.auth, member.leases.lessor)
 
-    def check(self, call: Any, check: Check) -> Caller:
+    def check(self, call: ServerCall, check: Check) -> Caller:
         """Return the authorized caller or raise `EtcdError`. The member must have caught up."""
         caller = self._caller(call)
         check(caller)
@@ -47,23 +48,23 @@ class Access:
 
     def admit(
         self,
-        call: Any,
+        call: ServerCall,
         check: Check,
-        go_on: Callable[[Caller | None], None],
+        proceed: Callable[[Caller | None], None],
         refused: Callable[[EtcdError], None],
     ) -> None:
         """
         Authorize a call, catching up with the cluster before denying it.
 
-        ``go_on`` receives the caller, or ``None`` if authentication is disabled. ``refused`` receives any
-        `EtcdError` from the check or from ``go_on``.
+        ``proceed`` receives the caller, or ``None`` if authentication is disabled. ``refused`` receives any
+        `EtcdError` from the check or from ``proceed``.
         """
         try:
             caller = self.check(call, check) if self.auth.enabled else None
         except EtcdError:
-            self._admit_later(_PendingCheck(call, check, go_on, refused))
+            self._admit_later(_PendingCheck(call, check, proceed, refused))
         else:
-            _go_on(caller, go_on, refused)
+            _go_on(caller, proceed, refused)
 
     def _admit_later(self, judged: _PendingCheck) -> None:
         """Repeat the check after catching up. Without a leader, fail so that the client can fail over."""
@@ -79,29 +80,29 @@ class Access:
         except EtcdError as error:
             judged.refused(error)
         else:
-            _go_on(caller, judged.go_on, judged.refused)
+            _go_on(caller, judged.proceed, judged.refused)
 
-    def for_users(self, call: Any, go_on: Callable[[], None]) -> None:
-        """Run ``go_on`` if the caller is authenticated; see `Admit`."""
-        self._admit_call(call, check_user, go_on)
+    def for_users(self, call: ServerCall, proceed: Callable[[], None]) -> None:
+        """Run ``proceed`` if the caller is authenticated; see `Admit`."""
+        self._admit_call(call, check_user, proceed)
 
-    def for_root(self, call: Any, go_on: Callable[[], None]) -> None:
-        """Run ``go_on`` if the caller has the root role; see `Admit`."""
-        self._admit_call(call, self.auth.check_root, go_on)
+    def for_root(self, call: ServerCall, proceed: Callable[[], None]) -> None:
+        """Run ``proceed`` if the caller has the root role; see `Admit`."""
+        self._admit_call(call, self.auth.check_root, proceed)
 
-    def _admit_call(self, call: Any, check: Check, go_on: Callable[[], None]) -> None:
+    def _admit_call(self, call: ServerCall, check: Check, proceed: Callable[[], None]) -> None:
         if self.auth.enabled:
-            self.admit(call, check, lambda caller: go_on(), partial(refuse, call))
+            self.admit(call, check, lambda caller: proceed(), partial(refuse, call))
         else:
-            go_on()
+            proceed()
 
-    def admission(self, call: Any, check: Check) -> Deferred[Caller | None]:
+    def admission(self, call: ServerCall, check: Check) -> Deferred[Caller | None]:
         """Return a Deferred that fires with the authorized caller or fails with `EtcdError`."""
         admitted: Deferred[Caller | None] = Deferred()
         self.admit(call, check, admitted.callback, admitted.errback)
         return admitted
 
-    def linearized(self, call: Any, check: Check) -> Deferred[Caller | None]:
+    def linearized(self, call: ServerCall, check: Check) -> Deferred[Caller | None]:
         """
         Catch up with the cluster, then check the caller of a linearizable read.
 
@@ -116,7 +117,9 @@ class Access:
         caught_up = self._member.caught_up()
         return caught_up.addCallback(lambda _: self.check(call, check) if self.auth.enabled else None)
 
-    def propose(self, kind: str, raw: bytes, message: Any, call: Any, waiter: Waiter | None = None) -> None:
+    def propose(
+        self, kind: str, raw: bytes, message: Any, call: ServerCall, waiter: Waiter | None = None
+    ) -> None:
         """
         Propose a request on behalf of its caller; see `EtcdServer.propose`.
 
@@ -160,9 +163,9 @@ def check_user(caller: Caller) -> None:
 class _PendingCheck:
     """An authorization retry that waits for an empty linearizable read."""
 
-    call: Any
+    call: ServerCall
     check: Check
-    go_on: Callable[[Caller | None], None]
+    proceed: Callable[[Caller | None], None]
     refused: Callable[[EtcdError], None]
 
     def fail(self, code: Code, message: str) -> None:
@@ -171,9 +174,9 @@ class _PendingCheck:
 
 
 def _go_on(
-    caller: Caller | None, go_on: Callable[[Caller | None], None], refused: Callable[[EtcdError], None]
+    caller: Caller | None, proceed: Callable[[Caller | None], None], refused: Callable[[EtcdError], None]
 ) -> None:
     try:
-        go_on(caller)
+        proceed(caller)
     except EtcdError as error:
         refused(error)

@@ -15,7 +15,8 @@ from types import MappingProxyType
 from twistedetcd.api.calls import check_metadata, not_for_learners, refuse
 from twistedetcd.api.security.access import Access, Admit
 from twistedetcd.errors import EtcdError
-from twistedetcd.protocols.grpc import Call, Method
+from twistedetcd.protocols.grpc import Method
+from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 
 
@@ -99,7 +100,7 @@ def _restricted(member: EtcdServer, admit: Admit, handler: Method) -> Method:
     handle = handler.unary
     assert handle is not None, "a stream must check each request message"
 
-    def unary(call: Call, raw: bytes) -> None:
+    def unary(call: ServerCall, raw: bytes) -> None:
         try:
             if call.request.terms is not None:
                 check_metadata(member, call.request.terms)  # etcd checks the metadata before the caller

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Protocol
 
 from twisted.internet.defer import Deferred
 
 from twistedetcd.auth.store import NOBODY, AuthStore, Caller
 from twistedetcd.errors import InvalidAuthTokenError
+from twistedetcd.protocols.grpc.calls import ServerCall
 
 
 class Tokens(Protocol):
@@ -32,7 +33,7 @@ class Identity:
         self._caller = tokens.caller
         self._certificates = certificates
 
-    def caller(self, call: Any) -> Caller:
+    def caller(self, call: ServerCall) -> Caller:
         """Return the caller, or `NOBODY` if anonymous. Raise `InvalidAuthTokenError` for a bad token."""
         terms = call.request.terms
         if terms is not None and terms.user is not None:

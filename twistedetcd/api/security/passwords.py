@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred, fail
 
 from twistedetcd.errors import PasswordTooLongError, TimeoutError, TooManyRequestsError
 from twistedetcd.interfaces import RunInThread
-from twistedetcd.protocols.grpc import Call
+from twistedetcd.protocols.grpc.calls import ServerCall
 
 WAITING_MAX = 1000
 COST = 10
@@ -43,7 +43,7 @@ class Passwords:
         self._draw = draw
         self._waiting = 0
 
-    def hash(self, password: str, call: Call) -> Deferred[bytes]:
+    def hash(self, password: str, call: ServerCall) -> Deferred[bytes]:
         """
         Hash a password that came with a call.
 
@@ -54,7 +54,7 @@ class Passwords:
         """
         return self._begin(lambda: self._hash(password.encode()), call)
 
-    def matches(self, password: str, hashed: bytes, call: Call) -> Deferred[bool]:
+    def matches(self, password: str, hashed: bytes, call: ServerCall) -> Deferred[bool]:
         """
         Verify a password. A missing hash takes equally long, to prevent user enumeration.
 
@@ -64,7 +64,7 @@ class Passwords:
         """
         return self._begin(lambda: self._matches(password.encode()[:PASSWORD_BYTES_MAX], hashed), call)
 
-    def _begin(self, work: Callable[[], Any], call: Call) -> Deferred[Any]:
+    def _begin(self, work: Callable[[], Any], call: ServerCall) -> Deferred[Any]:
         if self._waiting >= WAITING_MAX:
             return fail(TooManyRequestsError())
         self._waiting += 1

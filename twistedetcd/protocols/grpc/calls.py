@@ -48,6 +48,65 @@ class Receiver(Protocol):
         """Resume sending: the send queue has drained."""
 
 
+class Client(Protocol):
+    """The client of a call."""
+
+    @property
+    def common_name(self) -> str | None:
+        """The common name in its verified certificate, if it presented one."""
+
+    @property
+    def peer(self) -> object:
+        """Its network address, if it has one."""
+
+
+class Backlog(Protocol):
+    """The responses that wait for a client to read them."""
+
+    bytes: int
+
+
+class ServerCall(Protocol):
+    """A call as its handler sees it, whichever transport carries it. `Call` documents the members in full."""
+
+    request: Request
+    done: bool
+    on_cancelled: Callable[[], None] | None
+    again: Callable[[], None] | None
+
+    @property
+    def connection(self) -> Client:
+        """The client."""
+
+    @property
+    def queue(self) -> Backlog | None:
+        """The unsent responses, if there are any."""
+
+    def reply(self, message: bytes) -> None:
+        """Send the response of a unary call."""
+
+    def reply_in_parts(self, parts: Sequence[bytes]) -> None:
+        """Send the response of a unary call, given in chunks."""
+
+    def send(self, message: bytes) -> int:
+        """Send one message of a response stream; return the number of unsent bytes."""
+
+    def send_prefixed(self, messages: bytes, count: int = 1) -> int:
+        """Send length-prefixed messages of a response stream; return the number of unsent bytes."""
+
+    def finish(self) -> None:
+        """End a response stream with status OK."""
+
+    def fail(self, code: Code, message: str) -> None:
+        """End the call with an error status."""
+
+    def pause(self) -> None:
+        """Ask the client to stop sending requests."""
+
+    def resume(self) -> None:
+        """Let the client send requests again."""
+
+
 class Method(NamedTuple):
     """
     The handler of a gRPC method. Set exactly one attribute.
@@ -57,8 +116,8 @@ class Method(NamedTuple):
         stream: Called with the call; returns its `Receiver`.
     """
 
-    unary: Callable[[Call, bytes], None] | None = None
-    stream: Callable[[Call], Receiver] | None = None
+    unary: Callable[[ServerCall, bytes], None] | None = None
+    stream: Callable[[ServerCall], Receiver] | None = None
 
 
 class Refusal(NamedTuple):
@@ -72,8 +131,8 @@ class Refusal(NamedTuple):
 class Request(NamedTuple):
     """Parsed request headers, shared by all calls with the same header list."""
 
-    unary: Callable[[Call, bytes], None] | None
-    stream: Callable[[Call], Receiver] | None
+    unary: Callable[[ServerCall, bytes], None] | None
+    stream: Callable[[ServerCall], Receiver] | None
     encoding: bytes
     headers: tuple[Header, ...]  # without grpc-timeout
     refusal: Refusal | None

@@ -9,12 +9,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import aclosing
-from typing import Any
+from typing import Any, cast
 
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.protocols.grpc.server import Call, Code, Method
 from twistedetcd.protocols.http2.hpack import Header
 
@@ -61,7 +62,8 @@ def unary(parse: Parse, handle: Callable[[Any, Call], Any], serialize: Serialize
         answering.addCallback(lambda answer: call.reply(serialize(answer)))
         answering.addErrback(_end, call)
 
-    return Method(unary=begin)
+    # Application methods are served over gRPC only, so their calls are always `Call` objects.
+    return Method(unary=cast("Callable[[ServerCall, bytes], None]", begin))
 
 
 def streaming(
@@ -77,7 +79,7 @@ def streaming(
         handle: Takes a request iterator and the `Call`; yields responses. Backpressure applies both ways.
         serialize: Encodes a response.
     """
-    return Method(stream=lambda call: _HandlerStream(call, parse, handle, serialize))
+    return Method(stream=lambda call: _HandlerStream(cast(Call, call), parse, handle, serialize))
 
 
 class _HandlerStream:

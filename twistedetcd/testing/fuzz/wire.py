@@ -9,6 +9,7 @@ from typing import Any
 import hpack
 
 from twistedetcd.protocols.grpc import server as grpc
+from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.protocols.http2.framing import (
     ACK,
     CONTINUATION,
@@ -215,7 +216,7 @@ def grpc_message(draw: random.Random) -> bytes:
 class _Echo:
     """A `Receiver` that echoes every message."""
 
-    def __init__(self, call: grpc.Call) -> None:
+    def __init__(self, call: ServerCall) -> None:
         self._call = call
 
     def message_received(self, message: bytes) -> None:
@@ -232,7 +233,7 @@ class _Echo:
         pass
 
 
-def _unary(call: grpc.Call, message: bytes) -> None:
+def _unary(call: ServerCall, message: bytes) -> None:
     assert len(message) <= MESSAGE_BYTES_MAX, "an oversized message reached the handler"
     call.reply(message)
 

@@ -6,12 +6,12 @@ Messages in either direction may be delayed or lost. A loss breaks the stream, s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from twistedetcd.api.calls import terms
+from twistedetcd.api.calls import AdaptedCall, terms
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc.calls import Receiver, Request
 
@@ -158,13 +158,7 @@ class ClientCall:
             self._ended(code, text)
 
 
-class NoCertificate:
-    """A connection whose client presents no certificate."""
-
-    common_name = None
-
-
-class MemberCall:
+class MemberCall(AdaptedCall):
     """
     The server side of a simulated RPC, which stands in for `twistedetcd.protocols.grpc.calls.Call`.
 
@@ -180,9 +174,6 @@ class MemberCall:
         connection: A stub for the client's connection.
     """
 
-    queue = None
-    connection = NoCertificate()
-
     def __init__(self, life: Life, client: ClientCall, down: Line, headers: tuple[Header, ...]) -> None:
         request = Request(None, None, b"identity", headers, None)
         self.request = request._replace(terms=terms(request))
@@ -197,13 +188,12 @@ class MemberCall:
         """Dispatch the call to its method handler."""
         assert self.life.assembly is not None, "a member that serves was assembled"
         method = self.life.assembly.methods[path]
-        call: Any = self
         if method.unary is not None:
             assert message is not None, f"{path!r} is no stream"
-            method.unary(call, message)
+            method.unary(self, message)
             return
         assert method.stream is not None, f"{path!r} is neither"
-        self._receiver = method.stream(call)
+        self._receiver = method.stream(self)
         if message is not None and not self.done:
             self.told("message_received", message)
             self.told("half_closed")
@@ -231,52 +221,19 @@ class MemberCall:
 
     # The interface used by RPC handlers.
 
-    def reply(self, message: bytes) -> None:
-        """See `twistedetcd.protocols.grpc.calls.Call.reply`."""
-        if not self.done:
-            self.send(message)
-            self.finish()
-
-    def reply_in_parts(self, parts: Sequence[bytes]) -> None:
-        """See `twistedetcd.protocols.grpc.calls.Call.reply_in_parts`."""
-        self.reply(b"".join(parts))
-
     def send(self, message: bytes) -> int:
         """See `twistedetcd.protocols.grpc.calls.Call.send`; nothing ever waits."""
         if not (self.done or self.life.dead):
             self._down.carry(self._client.arrived, message)
         return 0
 
-    def send_prefixed(self, messages: bytes, count: int = 1) -> int:
-        """See `twistedetcd.protocols.grpc.calls.Call.send_prefixed`."""
-        for message in _cut(messages):
-            self.send(message)
-        return 0
-
-    def pause(self) -> None:
-        """See `twistedetcd.protocols.grpc.calls.Call.pause`."""
-
-    def resume(self) -> None:
-        """See `twistedetcd.protocols.grpc.calls.Call.resume`."""
-
     def finish(self) -> None:
-        """See `twistedetcd.protocols.grpc.calls.Call.finish`."""
         self._end(Code.OK, "")
 
     def fail(self, code: Code, message: str) -> None:
-        """See `twistedetcd.protocols.grpc.calls.Call.fail`."""
         self._end(code, message)
 
     def _end(self, code: Code, text: str) -> None:
         if not (self.done or self.life.dead):
             self._over()
             self._down.carry(self._client.end, code, text)
-
-
-def _cut(messages: bytes) -> Iterator[bytes]:
-    """Split length-prefixed gRPC messages and yield their payloads."""
-    at = 0
-    while at < len(messages):
-        length = int.from_bytes(messages[at + 1 : at + 5], "big")
-        yield messages[at + 5 : at + 5 + length]
-        at += 5 + length

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 from google.protobuf.message import Message
 from twisted.internet.defer import CancelledError, Deferred
@@ -11,11 +11,11 @@ from twisted.internet.interfaces import IPushProducer
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.api.calls import terms
+from twistedetcd.api.calls import AdaptedCall, terms
 from twistedetcd.api.http.gateway.mapping import SLICE_BYTES, encode, encode_slowly, text_of
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import Work
-from twistedetcd.protocols.grpc.calls import UNREAD, Receiver, Request
+from twistedetcd.protocols.grpc.calls import UNREAD, Request
 from twistedetcd.protocols.http2.hpack import Header
 
 STATUSES = {
@@ -43,13 +43,6 @@ class Waiting:
         self.bytes = 0
 
 
-class _Client(NamedTuple):
-    """Placeholder for the connection attributes that handlers read."""
-
-    common_name: str | None = None
-    peer: Any = None
-
-
 def described(metadata: Sequence[Header]) -> Request:
     """Build a gRPC request description from call metadata."""
     request = Request(None, None, b"identity", tuple(metadata), None)
@@ -57,16 +50,13 @@ def described(metadata: Sequence[Header]) -> Request:
 
 
 @implementer(IPushProducer)
-class JSONCall:
+class JSONCall(AdaptedCall):
     """
-    A substitute for `twistedetcd.protocols.grpc.calls.Call` that writes JSON to the HTTP request ``web``.
+    A call that writes JSON to the HTTP request ``web``.
 
     ``streams`` selects a streaming response. ``run_slowly`` encodes large responses in time slices.
     """
 
-    receiver: Receiver | None = None
-    on_cancelled: Callable[[], None] | None = None
-    again: Callable[[], None] | None = None
     queue: Waiting | None = None
 
     def __init__(
@@ -83,15 +73,12 @@ class JSONCall:
         self._run_slowly = run_slowly
         self._only: bytes | None = None
         self._begun = False
-        self.done = False
         self.request = request
-        self.connection = _Client()
-        web.notifyFinish().addErrback(self._gone)
+        web.notifyFinish().addErrback(self.abandon)
 
     # Responses.
 
     def reply(self, message: bytes) -> None:
-        """See `Call.reply`."""
         if self.done:
             return
         if len(message) <= SLICE_BYTES:
@@ -117,10 +104,6 @@ class JSONCall:
         else:
             failure.trap(CancelledError)
 
-    def reply_in_parts(self, parts: Sequence[bytes]) -> None:
-        """See `Call.reply_in_parts`."""
-        self.reply(b"".join(parts))
-
     def send(self, message: bytes) -> int:
         """Send a stream message, or hold a long-running unary call's response until `finish`."""
         if self.done:
@@ -130,17 +113,7 @@ class JSONCall:
             return 0
         return self._write(b'{"result":%b}\n' % encode(self._parse(message)))
 
-    def send_prefixed(self, messages: bytes, count: int = 1) -> int:
-        """See `Call.send_prefixed`."""
-        at = 0
-        while at < len(messages):
-            end = at + 5 + int.from_bytes(messages[at + 1 : at + 5], "big")
-            self.send(messages[at + 5 : end])
-            at = end
-        return 0 if self.queue is None else self.queue.bytes
-
     def finish(self, trailers: Sequence[Header] = ()) -> None:
-        """See `twistedetcd.protocols.grpc.server.Call.finish`."""
         if not self._streams:
             self.reply(self._only or b"")
         elif not self.done:
@@ -150,7 +123,6 @@ class JSONCall:
             self._over()
 
     def fail(self, code: Code, message: str, *more: Any) -> None:
-        """See `twistedetcd.protocols.grpc.server.Call.fail`."""
         if self.done:
             return
         status = STATUSES.get(code, 500)
@@ -167,7 +139,7 @@ class JSONCall:
         self._over()
 
     def break_off(self, code: Code, message: str) -> None:
-        """See `Call.break_off`."""
+        """Fail the call and notify its handler."""
         if not self.done:
             self.fail(code, message)
             self._notify_cancelled()
@@ -208,11 +180,9 @@ class JSONCall:
     # The client.
 
     def pause(self) -> None:
-        """See `twistedetcd.protocols.grpc.server.Call.pause`."""
         self._web.pauseProducing()
 
     def resume(self) -> None:
-        """See `twistedetcd.protocols.grpc.server.Call.resume`."""
         self._web.resumeProducing()
 
     def pauseProducing(self) -> None:
@@ -226,15 +196,4 @@ class JSONCall:
             self.receiver.writable()
 
     def stopProducing(self) -> None:
-        """Do nothing: `_gone` handles the lost connection."""
-
-    def _gone(self, reason: object) -> None:
-        if not self.done:
-            self.done = True
-            self._notify_cancelled()
-
-    def _notify_cancelled(self) -> None:
-        if self.receiver is not None:
-            self.receiver.cancelled()
-        elif self.on_cancelled is not None:
-            self.on_cancelled()
+        """Do nothing: ``abandon`` handles the lost connection."""

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Any
 
 from google.protobuf.message import Message
 
+from twistedetcd.api.calls import NULL_RECEIVER
+from twistedetcd.api.http.gateway.call import JSONCall
 from twistedetcd.api.http.gateway.mapping import MappingError, decode, documents
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc.calls import Method
@@ -65,7 +66,7 @@ class Incoming:
 
     def __init__(
         self,
-        call: Any,
+        call: JSONCall,
         method: Method,
         kind: type[Message],
         many: bool,
@@ -124,7 +125,7 @@ class Incoming:
                 f"grpc: received message larger than max ({len(message)} vs. {self._message_bytes_max})"
             )
         elif self._many:
-            self._call.receiver.message_received(message)
+            (self._call.receiver or NULL_RECEIVER).message_received(message)
         else:
             self._ended = True
             self._serve(message)
@@ -145,7 +146,7 @@ class Incoming:
         if not self._is_over:
             self._ended = True
             self._documents.held.clear()
-            self._call.receiver.half_closed()
+            (self._call.receiver or NULL_RECEIVER).half_closed()
 
     def _refuse(self, reason: str) -> None:
         self._call.break_off(Code.RESOURCE_EXHAUSTED, reason)

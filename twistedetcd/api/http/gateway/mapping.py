@@ -65,6 +65,10 @@ def documents(body: bytes) -> Iterator[Any]:
             raise MappingError(f"proto: syntax error in JSON: {error}") from error
         except RecursionError:
             raise MappingError("proto: JSON is nested too deep") from None
+        except (ValueError, InvalidOperation) as error:  # Python limits the digits and exponents of numbers
+            raise (
+                error if isinstance(error, MappingError) else MappingError("proto: number out of range")
+            ) from None
         yield document
 
 
@@ -182,7 +186,7 @@ def _whole(field: FieldDescriptor, value: Any, lowest: int, highest: int) -> int
     if type(number) is str:
         try:
             number = int(number) if number.isdecimal() and number.isascii() else Decimal(number)
-        except InvalidOperation:
+        except (InvalidOperation, ValueError):
             raise _unfit(field, value) from None
         if value != value.strip() or value[:1] == "+" or "_" in value:
             raise _unfit(field, value)
@@ -222,7 +226,7 @@ def _bytes(field: FieldDescriptor, value: Any) -> bytes:
 
 def _enum(field: Any, value: Any) -> int | None:
     if type(value) is str:
-        known = field.enum_type.values_by_name.get(value)
+        known = field.enum_type.values_by_name.get(value) if value.isascii() else None
         return None if known is None else int(known.number)
     return _whole(field, value, -(1 << 31), (1 << 31) - 1)
 

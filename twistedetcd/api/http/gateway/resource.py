@@ -89,7 +89,7 @@ class Gateway(Page):
         if request.method != b"POST":
             return _refused(request, 501, Code.UNIMPLEMENTED, "Method Not Allowed")
         known, served = METHODS[found], self._served[found.encode()]
-        call: Any = JSONCall(
+        call = JSONCall(
             request,
             described(_metadata(request)),
             known.response,
@@ -113,7 +113,7 @@ class Gateway(Page):
         known, asked = METHODS[found], described(_metadata(request))
 
         def serve(web: Any, body: bytes) -> None:
-            call: Any = JSONCall(web, asked, known.response, False, self._member.read_slowly)
+            call = JSONCall(web, asked, known.response, False, self._member.read_slowly)
             incoming = Incoming(
                 call, served, known.request, False, self._message_bytes_max, self.body_bytes_max
             )
