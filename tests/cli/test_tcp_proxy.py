@@ -36,6 +36,11 @@ class ParsingTests(SynchronousTestCase):
         self.assertEqual([("http", "a", 1), ("", "::1", 2)], [member[:3] for member in config.members])
         self.assertEqual(5.0, config.retry_seconds)
 
+    def test_flag_positions(self) -> None:
+        """Flags may precede ``start``, and may have one hyphen."""
+        for words in (["--retry-delay", "5s", "start"], ["start", "-retry-delay=5s"]):
+            self.assertEqual(5.0, parse_gateway(words).retry_seconds)
+
     def test_discovery(self) -> None:
         """A switch needs no value, and takes one only behind an equals sign."""
         for word, takes_all in (("--insecure-discovery", True), ("--insecure-discovery=false", False)):

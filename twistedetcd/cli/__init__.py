@@ -1,9 +1,10 @@
 """
-Command-line support shared by ``twistedetcdctl`` and ``twistedetcdutl``.
+The command-line programs: ``ctl`` (``twistedetcdctl``), ``utl`` (``twistedetcdutl``) and what they share.
 
-- ``flags``: flag parsing; ``numbers``: Go-compatible parsing of flag values.
-- ``printing``: tables and byte sizes; ``progress``: the progress bar.
+- ``commands``, ``flags``, ``numbers``, ``errors``: command lookup, flag parsing and exit statuses.
+- ``usage``, ``completion``, ``shells``: help and shell completion; ``printing``, ``progress``: output.
+- ``daemon``, ``logs``, ``notify``, ``aliases``, ``tcp_proxy``: parts of the ``twistedetcd`` program.
 
-Output and error messages match etcd's tools exactly, because scripts depend on them.  The package avoids
-third-party imports so that both programs start quickly.
+Output and error messages match etcd's tools, because scripts depend on them.  The shared modules avoid
+third-party imports so that the tools start quickly.
 """

@@ -7,6 +7,7 @@ boolean flag takes a value only after ``=``.  Everything after ``--`` is positio
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -118,6 +119,11 @@ def parse_flags(line: Sequence[str], flags: Iterable[Flag]) -> tuple[list[str], 
         else:
             words.append(word)
     return words, given
+
+
+def with_two_hyphens(line: Sequence[str]) -> list[str]:
+    """Rewrite the server's ``-name`` syntax to ``--name``, except for ``-w``, as in ``-wjson``."""
+    return [f"-{word}" if re.match("-[a-vx-z][a-z]", word) else word for word in line]
 
 
 def _long(word: str, rest: list[str], names: Mapping[str, Flag], given: dict[str, Any]) -> None:

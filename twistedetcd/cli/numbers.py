@@ -6,32 +6,13 @@ The error messages match Go's exactly, because etcd's tools print them.
 
 from __future__ import annotations
 
-import re
-from fractions import Fraction
-
 from twistedetcd.raft.describe import quoted as quoted_bytes
+from twistedetcd.util.numbers import NANOSECONDS, DurationError, parse_integer, parse_nanoseconds
 
 INT64 = range(-(1 << 63), 1 << 63)
 UINT64 = range(1 << 64)
-_DIGITS = {
-    0: re.compile(r"0[xX]_?[0-9a-fA-F]+(_[0-9a-fA-F]+)*|0[bB]_?[01]+(_[01]+)*|0[oO]?_?[0-7]+(_[0-7]+)*"
-                  r"|[1-9][0-9]*(_[0-9]+)*|0", re.ASCII),
-    10: re.compile(r"[0-9]+", re.ASCII),
-    16: re.compile(r"[0-9a-fA-F]+", re.ASCII),
-}  # fmt: skip
 _TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
 _FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False"})
-_NANOSECONDS = {
-    "ns": 1,
-    "us": 10**3,
-    "µs": 10**3,
-    "μs": 10**3,
-    "ms": 10**6,
-    "s": 10**9,
-    "m": 60 * 10**9,
-    "h": 3600 * 10**9,
-}
-_PART = re.compile(r"([0-9]*)(\.?)([0-9]*)([^0-9.]*)", re.ASCII)
 
 
 def quoted(text: str) -> str:
@@ -52,13 +33,9 @@ def parse_int(text: str, base: int = 10, allowed: range = INT64) -> int:
         ValueError: The text is malformed or out of range.
     """
     function = "ParseInt" if allowed.start < 0 else "ParseUint"
-    digits = text[1:] if allowed.start < 0 and text[:1] in ("+", "-") else text
-    if not _DIGITS[base].fullmatch(digits):
+    number = parse_integer(text, base)
+    if number is None or (allowed.start >= 0 and text[0] in "+-"):
         raise ValueError(f"strconv.{function}: parsing {quoted(text)}: invalid syntax")
-    is_octal = base == 0 and digits[:1] == "0" and digits.replace("_", "").isdecimal()
-    number = int(digits, 8 if is_octal else base)
-    if text[:1] == "-":
-        number = -number
     if number not in allowed:
         raise ValueError(f"strconv.{function}: parsing {quoted(text)}: value out of range")
     return number
@@ -83,40 +60,27 @@ def parse_duration(text: str) -> float:
     Raises:
         ValueError: The text is malformed or out of range.
     """
-    rest = text[1:] if text[:1] in ("+", "-") else text
-    if rest == "0":
-        return 0.0
-    if not rest:
+    try:
+        nanoseconds = parse_nanoseconds(text)
+    except DurationError as error:
+        problem = {None: "invalid", "": "missing unit in"}.get(error.unit)
+        problem = problem or f"unknown unit {quoted(str(error.unit))} in"
+        raise ValueError(f"time: {problem} duration {quoted(text)}") from error
+    if nanoseconds not in INT64:
         raise ValueError(f"time: invalid duration {quoted(text)}")
-    total = Fraction(0)
-    while rest:
-        part = _PART.match(rest)
-        assert part is not None, "every part of the pattern may be empty"
-        whole, point, decimals, unit = part.groups()
-        if not whole + decimals:
-            raise ValueError(f"time: invalid duration {quoted(text)}")
-        if not unit:
-            raise ValueError(f"time: missing unit in duration {quoted(text)}")
-        if unit not in _NANOSECONDS:
-            raise ValueError(f"time: unknown unit {quoted(unit)} in duration {quoted(text)}")
-        total += Fraction(f"{whole or 0}{point}{decimals or (0 if point else '')}") * _NANOSECONDS[unit]
-        rest = rest[part.end() :]
-    if int(total) not in INT64:
-        raise ValueError(f"time: invalid duration {quoted(text)}")
-    seconds = float(total / 10**9)
-    return -seconds if text[0] == "-" else seconds
+    return nanoseconds / 10**9
 
 
 def duration_text(seconds: float) -> str:
     """Format a duration as Go does: ``1m30s``, ``2.5s``, ``3.70328ms``."""
     nanoseconds = round(seconds * 10**9)
     for unit in ("ns", "µs", "ms"):
-        if 0 < nanoseconds < 1000 * _NANOSECONDS[unit]:
-            return f"{_shortest(nanoseconds, _NANOSECONDS[unit])}{unit}"
-    minutes, rest = divmod(nanoseconds, _NANOSECONDS["m"])
+        if 0 < nanoseconds < 1000 * NANOSECONDS[unit]:
+            return f"{_shortest(nanoseconds, NANOSECONDS[unit])}{unit}"
+    minutes, rest = divmod(nanoseconds, NANOSECONDS["m"])
     hours, minutes = divmod(minutes, 60)
     text = f"{hours}h{minutes}m" if hours else f"{minutes}m" if minutes else ""
-    return f"{text}{_shortest(rest, _NANOSECONDS['s'])}s"
+    return f"{text}{_shortest(rest, NANOSECONDS['s'])}s"
 
 
 def _shortest(number: int, unit: int) -> str:

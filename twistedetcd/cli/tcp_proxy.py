@@ -6,7 +6,7 @@ The gateway does not inspect traffic, so TLS and authentication are end to end b
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from random import randrange
 from typing import Any, NamedTuple
 
@@ -25,8 +25,10 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from twistedetcd.cli.flags import DURATION, TEXT, Flag, Kind, MisuseError, parse_flags, with_two_hyphens
+from twistedetcd.cli.usage import options_text
 from twistedetcd.client.dialing import parse_endpoint
-from twistedetcd.config.kinds import parse_duration, to_bool
+from twistedetcd.config.kinds import to_bool
 from twistedetcd.errors import ConfigError, UsageError
 from twistedetcd.protocols.tls import ClientTLS, TLSFileError, TLSOptions
 from twistedetcd.protocols.tls.verification import refusal
@@ -35,28 +37,6 @@ from twistedetcd.sockets.endpoints import SecureEndpoint
 from twistedetcd.util.log_events import log_event
 
 DIAL_SECONDS = 5.0
-USAGE = """\
-Usage: twistedetcd gateway start [--flag=value ...]
-
-Run a TCP proxy that forwards each client connection to a reachable cluster member.
-
-  --endpoints=HOST:PORT,...
-      Client addresses of the members. (default '127.0.0.1:2379')
-  --listen-addr=HOST:PORT
-      Address on which to accept clients. (default '127.0.0.1:23790')
-  --retry-delay=DURATION
-      Time to avoid a member after a failed connection attempt. (default '1m0s')
-  --discovery-srv=DOMAIN
-      Find the members at startup in the SRV records _etcd-client-ssl._tcp.DOMAIN and
-      _etcd-client._tcp.DOMAIN. Falls back to --endpoints if no discovered member is usable.
-  --discovery-srv-name=NAME
-      Suffix of the SRV service names: _etcd-client-ssl-NAME and _etcd-client-NAME.
-  --insecure-discovery
-      Use all SRV records, not only _etcd-client-ssl records of members reachable at startup.
-  --trusted-ca-file=FILE
-      Use a discovered member only if a CA in this PEM file signed its certificate for DOMAIN.
-      Ignored with --insecure-discovery.
-"""
 
 
 class GatewayConfig(NamedTuple):
@@ -80,16 +60,22 @@ def _address(text: str) -> tuple[str, int]:
 
 
 _MEMBER = "127.0.0.1:2379"
-_FLAGS: Mapping[str, tuple[str, Callable[[str], Any]]] = {
-    "endpoints": (_MEMBER, _members),
-    "listen-addr": ("127.0.0.1:23790", _address),
-    "retry-delay": ("1m0s", parse_duration),
-    "discovery-srv": ("", str),
-    "discovery-srv-name": ("", str),
-    "insecure-discovery": ("false", to_bool),
-    "trusted-ca-file": ("", str),
-}
-"""The default value and the parser of each gateway flag."""
+_FLAGS = (  # in the order of GatewayConfig's fields
+    Flag("endpoints", Kind(_members), _MEMBER, "Comma-separated client addresses of the members"),
+    Flag("listen-addr", Kind(_address), "127.0.0.1:23790", "Address on which to accept clients"),
+    Flag("retry-delay", DURATION, "1m0s", "Time to avoid a member after a failed connection attempt"),
+    Flag("discovery-srv", TEXT, "", "Find members in this domain's SRV records; falls back to --endpoints"),
+    Flag("discovery-srv-name", TEXT, "", "Suffix of the SRV services _etcd-client-ssl and _etcd-client"),
+    Flag("insecure-discovery", Kind(to_bool, True), "false", "Use all SRV records without verification"),
+    Flag("trusted-ca-file", TEXT, "", "PEM file of the CAs that must have certified discovered members"),
+)
+USAGE = f"""\
+Usage: twistedetcd gateway start [--flag=value ...]
+
+Run a TCP proxy that forwards each client connection to a reachable cluster member.
+By default, discovery uses only the _etcd-client-ssl records of members reachable at startup.
+
+{options_text(_FLAGS)}"""
 
 
 def parse_gateway(words: Sequence[str]) -> GatewayConfig:
@@ -99,35 +85,13 @@ def parse_gateway(words: Sequence[str]) -> GatewayConfig:
     Raises:
         UsageError: The subcommand or a flag is unknown, or a value is missing or invalid.
     """
-    if not words or words[0] != "start":
+    try:
+        command, given = parse_flags(with_two_hyphens(words), _FLAGS)
+    except MisuseError as error:
+        raise UsageError(str(error)) from error
+    if command != ["start"]:
         raise UsageError("missing or unknown subcommand; use `gateway start`")
-    values: dict[str, Any] = {name: read(default) for name, (default, read) in _FLAGS.items()}
-    rest = list(words[1:])
-    while rest:
-        name, equals, text = rest.pop(0).partition("=")
-        name = name.lstrip("-")
-        if name not in values:
-            raise UsageError(f"unknown flag: --{name}")
-        _, read = _FLAGS[name]
-        if read is to_bool and not equals:
-            text = "true"
-        elif not equals:
-            if not rest:
-                raise UsageError(f"flag needs an argument: --{name}")
-            text = rest.pop(0)
-        try:
-            values[name] = read(text)
-        except ValueError as error:
-            raise UsageError(f'invalid value "{text}" for flag --{name}: {error}') from error
-    return GatewayConfig(
-        members=values["endpoints"],
-        listen=values["listen-addr"],
-        retry_seconds=values["retry-delay"] / 1e9,
-        domain=values["discovery-srv"],
-        service_name=values["discovery-srv-name"],
-        takes_all=values["insecure-discovery"],
-        trusted_ca_file=values["trusted-ca-file"],
-    )
+    return GatewayConfig(*(given.get(flag.name, flag.initial) for flag in _FLAGS))
 
 
 class Members:

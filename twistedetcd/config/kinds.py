@@ -13,6 +13,8 @@ from fractions import Fraction
 from typing import TypeAlias
 from urllib.parse import SplitResult, urlsplit
 
+from twistedetcd.util.numbers import parse_integer, parse_nanoseconds
+
 Value: TypeAlias = str | int | bool | tuple[str, ...]
 """A parsed flag value.  Durations are integer nanoseconds."""
 
@@ -20,19 +22,7 @@ INT_MAX = 2**63 - 1
 UINT_MAX = 2**64 - 1
 UINT32_MAX = 2**32 - 1
 
-_UNITS = {
-    "ns": 1,
-    "us": 10**3,
-    "µs": 10**3,
-    "μs": 10**3,
-    "ms": 10**6,
-    "s": 10**9,
-    "m": 60 * 10**9,
-    "h": 3600 * 10**9,
-}
-_NUMBER = re.compile(r"[+-]?(0[xX][0-9a-fA-F_]+|0[bB][01_]+|0[oO]?[0-7_]+|[1-9][0-9_]*|0)", re.ASCII)
 _ROUND = re.compile(r"[+-]?([0-9]{1,20})(\.[0-9]{1,20})?([eE]\+?([0-9]{1,2}))?", re.ASCII)
-_DURATION_PART = re.compile(r"([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h)", re.ASCII)
 _URL_SCHEMES = ("http", "https", "unix", "unixs")
 _TRUE = frozenset({"1", "t", "true", "y", "yes", "on"})
 _FALSE = frozenset({"0", "f", "false", "n", "no", "off"})
@@ -62,11 +52,8 @@ class Kind:
     is_signed: bool = False
 
 
-def _text(text: str) -> Value:
-    return text
-
-
-def _bool(text: str) -> Value:
+def to_bool(text: str) -> bool:
+    """Parse a boolean such as ``true``, ``no``, ``on`` or ``0``, ignoring case, or raise `ValueError`."""
     word = text.lower()
     if word in _TRUE:
         return True
@@ -82,10 +69,8 @@ def _whole(text: str) -> int:
     Raises:
         ValueError: The text is not an integer.
     """
-    if _NUMBER.fullmatch(text):
-        digits = text.lstrip("+-")
-        is_octal = digits.startswith("0") and digits.replace("_", "").isdecimal()
-        return int(text, 8 if is_octal else 0)
+    if (exact := parse_integer(text)) is not None:
+        return exact
     number = Fraction(text) if _ROUND.fullmatch(text) and not text.lstrip("+-").startswith("0") else None
     if number is None or number.denominator != 1:
         raise ValueError("must be an integer")
@@ -96,10 +81,7 @@ def integer(least: int, most: int, unit: str = "") -> Kind:
     """Return the value type for integers from ``least`` to ``most`` inclusive."""
 
     def parse(text: str) -> Value:
-        try:
-            number = _whole(text)
-        except ValueError as error:
-            raise ValueError("must be an integer") from error
+        number = _whole(text)
         if not least <= number <= most:
             raise ValueError(f"must be between {least} and {most}")
         return number
@@ -114,16 +96,10 @@ def parse_duration(text: str) -> int:
     Raises:
         ValueError: The text is malformed, or the duration exceeds 292 years.
     """
-    unsigned = text[1:] if text[:1] in ("+", "-") else text
-    if unsigned == "0":
-        return 0
-    parts = list(_DURATION_PART.finditer(unsigned))
-    if not parts or "".join(part[0] for part in parts) != unsigned:
-        raise ValueError("must be a duration, such as 100ms, 5s or 1h")
-    nanoseconds = sum(int(Fraction(part[1]) * _UNITS[part[2]]) for part in parts)
-    if nanoseconds > INT_MAX:
+    nanoseconds = parse_nanoseconds(text)
+    if abs(nanoseconds) > INT_MAX:
         raise ValueError("must be a duration of at most 292 years")
-    return -nanoseconds if text.startswith("-") else nanoseconds
+    return nanoseconds
 
 
 def _list(text: str) -> Value:
@@ -186,18 +162,8 @@ def one_of(*words: str) -> Kind:
     return Kind("|".join(words), parse)
 
 
-def to_bool(text: str) -> bool:
-    """
-    Parse a boolean such as ``true``, ``no``, ``on`` or ``0``, ignoring case.
-
-    Raises:
-        ValueError: The text is not a boolean.
-    """
-    return _bool(text) is True
-
-
-STRING = Kind("TEXT", _text, is_text=True)
-BOOL = Kind("true|false", _bool, is_switch=True)
+STRING = Kind("TEXT", str, is_text=True)
+BOOL = Kind("true|false", to_bool, is_switch=True)
 INT = integer(-INT_MAX - 1, INT_MAX)
 UINT = integer(0, UINT_MAX)
 UINT32 = integer(0, UINT32_MAX)
@@ -205,4 +171,4 @@ MILLISECONDS = integer(0, UINT_MAX, unit="_ms")
 DURATION = Kind("DURATION", parse_duration, unit="_seconds")
 LIST = Kind("A,B", _list, is_list=True)
 URLS = Kind("URL,URL", parse_urls, is_list=True)
-ANYTHING = Kind("TEXT", _text, is_switch=True, is_text=True)
+ANYTHING = Kind("TEXT", str, is_switch=True, is_text=True)

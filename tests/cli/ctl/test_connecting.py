@@ -12,8 +12,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd.cli.ctl import discovery
 from twistedetcd.cli.ctl.connecting import connect
 from twistedetcd.cli.ctl.display import Output
-from twistedetcd.cli.ctl.errors import CommandError
 from twistedetcd.cli.ctl.globals import GLOBAL_FLAGS
+from twistedetcd.cli.errors import CommandError
 from twistedetcd.client.channel import NetworkChannel
 from twistedetcd.errors import ConfigError
 from twistedetcd.sockets.discovery import Listed

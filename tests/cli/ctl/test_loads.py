@@ -23,6 +23,14 @@ class MirrorTests(CtlCase):
         self.assertEqual((RUNS_ON, "7\n", ""), told)
         self.assertEqual("0\n2\n3\n4\nv\n", self.done("get copy/ --prefix --print-value-only"))
 
+    def test_no_operation_limit(self) -> None:
+        """``--max-txn-ops=0`` means no limit, as in etcdctl."""
+        self.done("put a/1 1")
+        self.later(1.0, self.running.put, b"a/new")
+        told = self.run_line("make-mirror there:1 --prefix=a/ --dest-prefix=copy/ --max-txn-ops=0")
+        self.assertEqual(RUNS_ON, told.status)
+        self.assertEqual("1\nv\n", self.done("get copy/ --prefix --print-value-only"))
+
     def test_from_revision(self) -> None:
         """From a revision on only what changes is copied."""
         self.done("put a/1 1")

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+from unittest import mock
+
+from twisted.internet.defer import succeed
 
 from tests.cli.ctl import RUNS_ON, CtlCase
 
@@ -37,6 +40,13 @@ class LeaseTests(CtlCase):
             {"id": 7, "ttl": -1, "granted-ttl": 0, "keys": None},
             {name: expired[name] for name in list(expired)[-4:]},
         )
+
+    def test_keep_alive_without_response(self) -> None:
+        """A stream that ends without a response is retried, then reported as a connection failure."""
+        opened = mock.Mock(side_effect=lambda *_: mock.Mock(ended=succeed(None)))
+        self.patch(self.inside.channel, "open", opened)
+        self.assertIn("ended without a response", self.refused("lease keep-alive 7", 2))
+        self.assertGreater(opened.call_count, 1)
 
     def test_keep_alive(self) -> None:
         """A lease is renewed three times in its TTL, until somebody revokes it."""

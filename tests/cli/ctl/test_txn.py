@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from tests.cli.ctl import CtlCase
-from twistedetcd.cli.ctl.errors import CommandError
 from twistedetcd.cli.ctl.reading import split
 from twistedetcd.cli.ctl.txn import condition
+from twistedetcd.cli.errors import CommandError
 from twistedetcd.pb.rpc_pb2 import Compare
 
 
@@ -19,6 +19,14 @@ class TxnTests(CtlCase):
         self.assertEqual("SUCCESS\n\njob\nx y\n\n1\njob\nx y\n", self.done("txn", lines))
         prompted = self.done("txn -i", b"\n\n\n").splitlines()
         self.assertEqual(["compares:", "success requests (get, put, del):"], prompted[:2])
+
+    def test_invalid_code_points(self) -> None:
+        """An escape for a surrogate or a value above U+10FFFF is invalid input."""
+        for escape in (r"\UFFFFFFFF", r"\U00110000", r"\ud800", r"\U0000DFFF"):
+            self.assertRaises(CommandError, split, f'watch "{escape}"')
+            for lines in (f'\nput a "{escape}"\n\n\n', f'value("a") = "{escape}"\n\n\n\n'):
+                self.refused("txn", 3, lines.encode())
+        self.assertEqual(["\U0010ffff\ud7ff\U0001d800"], split(r'"\U0010FFFF\ud7ff\U0001d800"'))
 
     def test_json(self) -> None:
         """Each answer is in a structure named after Go's field."""

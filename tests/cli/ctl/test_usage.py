@@ -8,7 +8,8 @@ import os
 import shlex
 
 from tests.cli.ctl import CtlCase
-from twistedetcd.cli.ctl.commands import every_command, find
+from twistedetcd.cli.commands import find
+from twistedetcd.cli.ctl.commands import CTL
 from twistedetcd.cli.ctl.globals import GLOBAL_FLAGS
 
 
@@ -29,10 +30,10 @@ class HelpTests(CtlCase):
         os.mkdir(directory)
         self.addCleanup(os.chdir, os.getcwd())
         os.chdir(directory)
-        for command in every_command():
+        for command in CTL.commands():
             if command.run is None:
                 continue
-            self.assertEqual(command, find(shlex.split(command.example)).command)
+            self.assertEqual(command.name, find(CTL, shlex.split(command.example)).command.name)
             for topic in (command.name, command.name.split()[0]):
                 self.assertIn(f"\n  etcdctl {command.example}\n", self.done(f"{topic} --help"))
             if command.name in ("completion", "help", "version"):
@@ -44,7 +45,7 @@ class HelpTests(CtlCase):
     def test_complete(self) -> None:
         """Help names every command, and that of a command every flag; those of etcd 3.7, too."""
         shown = self.done("--help")
-        for command in every_command():
+        for command in CTL.commands():
             if command.run is not None:
                 self.assertIn(f"\n  {command.name}\t", shown)
             own = self.done(f"{command.name} --help")
@@ -97,7 +98,7 @@ class CommandTests(CtlCase):
             ("lease get", "lease", ["get"]),
             ("-- get", "", ["--", "get"]),
         ):
-            found = find(line.split())
+            found = find(CTL, line.split())
             self.assertEqual((name, rest), (found.command.name, list(found.rest)), line)
 
     def test_unknown(self) -> None:

@@ -14,7 +14,10 @@ from twisted.internet.defer import inlineCallbacks
 
 from tests.test_service import ServiceCase, ask, config_of, put
 from twistedetcd.backends import berkeleydb
+from twistedetcd.cli.commands import find
+from twistedetcd.cli.errors import CommandError
 from twistedetcd.cli.printing import human
+from twistedetcd.cli.utl.commands import UTL
 from twistedetcd.cli.utl.main import run
 from twistedetcd.errors import MemberError
 from twistedetcd.mvcc.hash import KeyValueHash
@@ -175,7 +178,7 @@ class ArgumentTests(UtlCase):
             "defrag --data-dir": (1, "flag needs an argument: --data-dir"),
             "hashkv x --rev=a": (1, 'invalid argument "a" for "--rev" flag: must be an integer'),
             "hashkv x --revision=1": (1, "unknown flag: --revision"),
-            "backup": (1, 'unknown command "backup" for "twistedetcdutl"'),
+            "wal backup": (1, 'unknown command "wal backup" for "twistedetcdutl"'),
             "migrate --data-dir=x --target-version=3.1": (
                 128,
                 'target version "3.1" not supported. Minimal "3.5"',
@@ -187,10 +190,24 @@ class ArgumentTests(UtlCase):
         }.items():
             self.assertEqual(reason, self.refused(*line.split(), status=status), line)
 
+    def test_examples(self) -> None:
+        """Each command has a valid example in its help, and appears in the completion script."""
+        for command in UTL.commands():
+            self.assertIn(f"'{command.name} '*)", self.done("completion", "bash"))
+            if command.run is not None:
+                shown = self.done(*command.example.split(), "--help")
+                self.assertIn(f"twistedetcdutl {command.example}", shown)
+                self.assertEqual(shown, self.done("help", *command.name.split()))
+
+    def test_lookup(self) -> None:
+        """A command's boolean flag may precede it, and a mistyped command gets a suggestion."""
+        self.assertEqual("recover", find(UTL, ["--yes", "recover", "x"]).command.name)
+        self.assertRaisesRegex(CommandError, '(?s)unknown command "defarg".*defrag', find, UTL, ["defarg"])
+
     def test_help(self) -> None:
         """Help lists the commands, or the flags of one."""
         self.assertIn("snapshot restore", self.done())
-        self.assertIn("--initial-cluster=TEXT", self.done("snapshot", "restore", "--help"))
+        self.assertIn("--initial-cluster=", self.done("snapshot", "restore", "--help"))
         self.assertNotIn("convert", self.done("snapshot"))
 
 

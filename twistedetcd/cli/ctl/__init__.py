@@ -1,7 +1,7 @@
 """
 ``twistedetcdctl``: an ``etcdctl``-compatible command-line client for a running cluster.
 
-- ``main``: entry point; ``commands``: command lookup; ``usage``, ``shells``: help and shell completion.
+- ``main``: entry point; ``commands``: the command registry.
 - ``globals``: global flags and their environment variables; ``invocation``: the context passed to a command.
 - ``process``, ``connecting``, ``discovery``: the reactor and cluster connections.
 - ``display``, ``fields``, ``gojson``: output formats; ``keyboard``, ``reading``: interactive input.

@@ -13,9 +13,9 @@ from urllib.request import urlopen
 
 from twisted.internet.defer import Deferred, gatherResults
 
-from twistedetcd.cli.ctl.commands import Command
-from twistedetcd.cli.ctl.errors import BAD_FEATURE, INVALID_INPUT, CommandError
+from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.errors import BAD_FEATURE, INVALID_INPUT, CommandError
 from twistedetcd.cli.flags import SWITCH, TEXT, Flag
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.cli.progress import ALMOST, progress

@@ -6,7 +6,7 @@ import random
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from twistedetcd.cli.ctl.errors import BAD_CONNECTION, CommandError, bad_arguments
+from twistedetcd.cli.errors import BAD_CONNECTION, CommandError, bad_arguments
 from twistedetcd.client.channel import NetworkChannel
 from twistedetcd.client.dialing import Dialer
 from twistedetcd.interfaces import IChannel

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from twistedetcd.cli.ctl.display import Output
-from twistedetcd.cli.ctl.errors import CommandError
+from twistedetcd.cli.errors import CommandError
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.errors import ConfigError
 from twistedetcd.sockets.discovery import discover_members, system_resolver

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, BinaryIO, NamedTuple
 
-from twistedetcd.cli.ctl.errors import BAD_FEATURE, CommandError
+from twistedetcd.cli.errors import BAD_FEATURE, CommandError
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.cli.printing import table
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from twistedetcd.cli.ctl.commands import Command
+from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import Rows
-from twistedetcd.cli.ctl.errors import CommandError
 from twistedetcd.cli.ctl.fields import boolean, header
 from twistedetcd.cli.ctl.invocation import SERVICES, Invocation
+from twistedetcd.cli.errors import CommandError
 from twistedetcd.cli.flags import INT, SWITCH, Flag
 from twistedetcd.cli.numbers import duration_text, quoted
 from twistedetcd.cli.printing import human

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
-from twistedetcd.cli.ctl.errors import CommandError
+from twistedetcd.cli.errors import CommandError
 from twistedetcd.cli.flags import DURATION, INT, LIST, SWITCH, TEXT, Flag, MisuseError
 from twistedetcd.cli.numbers import duration_text
 

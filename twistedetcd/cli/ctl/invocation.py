@@ -8,9 +8,9 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
 from twistedetcd.cli.ctl.display import FORMATS, Display, Output
-from twistedetcd.cli.ctl.errors import BAD_ARGUMENTS, BAD_CONNECTION, BAD_FEATURE, ERROR, CommandError
 from twistedetcd.cli.ctl.globals import GLOBAL_FLAGS, described, log_line, read_variables
 from twistedetcd.cli.ctl.keyboard import user_and_password
+from twistedetcd.cli.errors import BAD_ARGUMENTS, BAD_CONNECTION, BAD_FEATURE, ERROR, CommandError
 from twistedetcd.client.retry import UnsentError
 from twistedetcd.errors import AuthFailedError, Code, EtcdError, NoPasswordUserError
 from twistedetcd.interfaces import IChannel
@@ -217,6 +217,10 @@ class Invocation:
         from twisted.internet.task import deferLater
 
         await deferLater(self.outside.reactor, seconds)
+
+    def notice(self, text: str) -> None:
+        """Print a line to stderr."""
+        self.errors.lines([text])
 
     def failed(self, error: EtcdError, status: int = ERROR, says: str = "{}") -> CommandError:
         """Convert an RPC error to a `CommandError` with exit ``status`` and message template ``says``."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from twistedetcd.cli.ctl.display import Output
-from twistedetcd.cli.ctl.errors import bad_arguments
+from twistedetcd.cli.errors import bad_arguments
 
 
 def ask_password(prompt: str, output: Output) -> str:

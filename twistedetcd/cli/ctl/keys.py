@@ -7,10 +7,10 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from twistedetcd.cli.ctl.commands import Command
+from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import Display
-from twistedetcd.cli.ctl.errors import BAD_FEATURE, CommandError, bad_arguments
 from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.errors import BAD_FEATURE, CommandError, bad_arguments
 from twistedetcd.cli.flags import INT, SWITCH, TEXT, Flag
 from twistedetcd.cli.numbers import parse_int, quoted
 from twistedetcd.client.txn import prefix, range_of

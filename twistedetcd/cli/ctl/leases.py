@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from twistedetcd.cli.ctl.commands import Command
+from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import text
-from twistedetcd.cli.ctl.errors import BAD_CONNECTION, CommandError, bad_arguments
 from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.errors import BAD_CONNECTION, CommandError, bad_arguments
 from twistedetcd.cli.flags import SWITCH, Flag
 from twistedetcd.cli.numbers import parse_int
 from twistedetcd.errors import Code, EtcdError, LeaseNotFoundError
@@ -82,6 +82,8 @@ async def _renewed(ctl: Invocation, lease: int) -> LeaseKeepAliveResponse:
     call = (await ctl.channel()).open("/etcdserverpb.Lease/LeaseKeepAlive", answers.append)
     call.send(LeaseKeepAliveRequest(ID=lease))
     await call.ended
+    if not answers:
+        raise EtcdError.told(Code.UNAVAILABLE, "the keep-alive stream ended without a response")
     return answers[0]
 
 

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from twistedetcd.cli.ctl.commands import Command
+from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import text
-from twistedetcd.cli.ctl.errors import CommandError, bad_arguments
 from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.errors import CommandError, bad_arguments
 from twistedetcd.cli.flags import INT, SWITCH, Flag
 from twistedetcd.client.client import EtcdClient
 from twistedetcd.client.queue import turn

@@ -9,13 +9,14 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import BinaryIO
 
-from twistedetcd.cli.ctl.commands import PROGRAM, find
+from twistedetcd.cli.commands import PROGRAM, find
+from twistedetcd.cli.ctl.commands import CTL
 from twistedetcd.cli.ctl.display import Output
-from twistedetcd.cli.ctl.errors import ERROR, CommandError
 from twistedetcd.cli.ctl.invocation import Invocation, Outside
 from twistedetcd.cli.ctl.process import Process
-from twistedetcd.cli.ctl.usage import usage
+from twistedetcd.cli.errors import ERROR, CommandError
 from twistedetcd.cli.flags import MisuseError, parse_flags
+from twistedetcd.cli.usage import usage
 from twistedetcd.errors import EtcdError
 
 GC_THRESHOLD = 100_000
@@ -75,25 +76,27 @@ def run(
         The exit status.
     """
     try:
-        found = find(line)
+        found = find(CTL, line)
     except CommandError as error:
         return _refuse(str(error).replace(PROGRAM, program), error.status, errors)
     try:
         words, given = parse_flags(found.rest, found.flags)
         command = found.command
         if given.get("help") or command.run is None:
-            output.write(f"{usage(found, program, is_help='help' in given)}\n")
+            output.write(f"{usage(CTL, found, program, is_help='help' in given)}\n")
             return 0
         flags = {flag.name: given.get(flag.name, flag.initial) for flag in (*command.flags, *found.inherited)}
         invocation = Invocation(found.rest, words, flags, given, program, environ, outside, output, errors)
         try:
-            coroutine = command.run(invocation)
-            if coroutine is not None:
-                outside.wait(coroutine)
+            result = command.run(invocation)
+            if isinstance(result, str):
+                output.lines([result])
+            elif result is not None:
+                outside.wait(result)
         except EtcdError as error:
             raise invocation.failed(error) from error
     except MisuseError as error:
-        output.write(f"{usage(found, program, is_help=False)}\n")
+        output.write(f"{usage(CTL, found, program, is_help=False)}\n")
         return _refuse(f"{error}\n", ERROR, errors)
     except CommandError as error:
         return _refuse(str(error), error.status, errors)

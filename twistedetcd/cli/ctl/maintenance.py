@@ -6,9 +6,9 @@ import os
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any
 
-from twistedetcd.cli.ctl.commands import Command
-from twistedetcd.cli.ctl.errors import INTERRUPTED, CommandError, bad_arguments
+from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.errors import INTERRUPTED, CommandError, bad_arguments
 from twistedetcd.cli.progress import ALMOST, progress
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.pb.rpc_pb2 import (

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from twistedetcd.cli.ctl.commands import Command
+from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import Rows
-from twistedetcd.cli.ctl.errors import CommandError, bad_arguments
 from twistedetcd.cli.ctl.fields import boolean
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.ctl.keys import CONSISTENCY, is_serializable
+from twistedetcd.cli.errors import CommandError, bad_arguments
 from twistedetcd.cli.flags import SWITCH, TEXT, Flag
 from twistedetcd.cli.numbers import UINT64, parse_int, quoted
 from twistedetcd.pb.rpc_pb2 import (

@@ -8,10 +8,10 @@ from typing import Any
 
 from twisted.internet.task import LoopingCall
 
-from twistedetcd.cli.ctl.commands import Command
-from twistedetcd.cli.ctl.errors import bad_arguments
+from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.ctl.keyboard import user_and_password
+from twistedetcd.cli.errors import bad_arguments
 from twistedetcd.cli.flags import INT, SWITCH, TEXT, UINT, Flag
 from twistedetcd.client.client import EtcdClient
 from twistedetcd.client.txn import delete, prefix, put, range_of
@@ -30,7 +30,7 @@ class _Destination:
         client: A client of the destination cluster.
         source: The key prefix in the source cluster.
         target: The key prefix in the destination cluster.
-        operations_max: The maximum number of operations per transaction.
+        operations_max: The maximum number of operations per transaction; 0 for no limit.
 
     Attributes:
         total: The number of changes written so far.
@@ -47,10 +47,11 @@ class _Destination:
         """Return the destination key for a source key."""
         return self._target + key[len(self._source) :]
 
-    async def write(self, changes: Sequence[RequestOp]) -> None:
-        """Write changes to the destination, split into transactions within the operation limit."""
-        for at in range(0, len(changes), self._operations_max):
-            part = changes[at : at + self._operations_max]
+    async def write(self, changes: Sequence[RequestOp], is_revision: bool = False) -> None:
+        """Write changes in transactions within the limit.  Without one, only a revision is batched."""
+        size = self._operations_max or (len(changes) if is_revision else 1)
+        for at in range(0, len(changes), size):
+            part = changes[at : at + size]
             await self._client.txn([], part)
             self.total += len(part)
 
@@ -81,7 +82,7 @@ async def _mirror(ctl: Invocation) -> None:
         key = destination.name(event.kv.key)
         changes.append(delete(key) if event.type == Event.DELETE else put(key, event.kv.value))
         if watch.revision == event.kv.mod_revision:  # the last event of this revision
-            await destination.write(changes)
+            await destination.write(changes, is_revision=True)
             changes = []
 
 

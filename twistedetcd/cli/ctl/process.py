@@ -10,7 +10,7 @@ from functools import cached_property
 from threading import Thread
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from twistedetcd.cli.ctl.errors import CommandError
+from twistedetcd.cli.errors import CommandError
 from twistedetcd.interfaces import IChannel
 
 if TYPE_CHECKING:

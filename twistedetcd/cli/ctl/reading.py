@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import re
 
-from twistedetcd.cli.ctl.errors import INVALID_INPUT, CommandError
+from twistedetcd.cli.errors import INVALID_INPUT, CommandError
 
 QUOTED = (
-    r'"(?:[^"\\]|\\(?:[abfnrtv\\"]|[0-3][0-7]{2}|x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}))*"|`[^`]*`'
+    r'"(?:[^"\\]|\\(?:[abfnrtv\\"]|[0-3][0-7]{2}|x[0-9a-fA-F]{2}'
+    r'|(?:(?:u|U0000)(?![dD][89a-fA-F])|U000[1-9a-fA-F]|U0010)[0-9a-fA-F]{4}))*"|`[^`]*`'
 )
-"""A regular expression that matches a Go string literal."""
+"""A regular expression that matches a Go string literal: no surrogates, nothing above U+10FFFF."""
 _WORD = re.compile(r"""("(?:[^"\\]|\\.)*")|'([^']*)'|([^'"\s]\S*[^'"\s]?)""", re.ASCII)
 _ESCAPE = re.compile(rb"\\([abfnrtv\\\"]|[0-7]{3}|x..|u.{4}|U.{8})", re.DOTALL)
 _LETTERS = {
@@ -37,7 +38,7 @@ def _unescaped(found: re.Match[bytes]) -> bytes:
     if sign in _LETTERS:
         return _LETTERS[sign]
     if sign[:1] in b"uU":
-        return chr(int(sign[1:], 16)).encode("utf-8", "replace")
+        return chr(int(sign[1:], 16)).encode()
     return bytes([int(sign[1:], 16) if sign[:1] == b"x" else int(sign, 8)])
 
 

@@ -6,10 +6,10 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from twistedetcd.cli.ctl.commands import Command
+from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import text
-from twistedetcd.cli.ctl.errors import bad_arguments
 from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.errors import bad_arguments
 from twistedetcd.cli.flags import SWITCH, Flag
 from twistedetcd.client.txn import prefix, range_of
 from twistedetcd.pb import rpc_pb2 as rpc

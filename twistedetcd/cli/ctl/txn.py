@@ -7,9 +7,8 @@ import sys
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-from twistedetcd.cli.ctl.commands import Command, complete
+from twistedetcd.cli.commands import Command, complete
 from twistedetcd.cli.ctl.display import Display, text
-from twistedetcd.cli.ctl.errors import INVALID_INPUT, CommandError, bad_arguments
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.ctl.keys import (
     DELETE_FLAGS,
@@ -23,6 +22,7 @@ from twistedetcd.cli.ctl.keys import (
     put_request,
 )
 from twistedetcd.cli.ctl.reading import QUOTED, split, unquoted
+from twistedetcd.cli.errors import INVALID_INPUT, CommandError, bad_arguments
 from twistedetcd.cli.flags import SWITCH, Flag, MisuseError, parse_flags
 from twistedetcd.cli.numbers import parse_int, quoted
 from twistedetcd.pb.rpc_pb2 import Compare, RequestOp, TxnRequest

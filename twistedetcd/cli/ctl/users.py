@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from twistedetcd.cli.ctl.commands import Command
-from twistedetcd.cli.ctl.errors import CommandError, bad_arguments
+from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.ctl.keyboard import first_word, new_password
 from twistedetcd.cli.ctl.roles import role_lines
+from twistedetcd.cli.errors import CommandError, bad_arguments
 from twistedetcd.cli.flags import SWITCH, TEXT, Flag
 from twistedetcd.errors import RootRoleNotExistError
 from twistedetcd.pb import rpc_pb2 as rpc

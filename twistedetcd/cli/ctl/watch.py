@@ -9,10 +9,10 @@ from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredQueue
 
-from twistedetcd.cli.ctl.commands import Command
-from twistedetcd.cli.ctl.errors import INTERRUPTED, INVALID_INPUT, CommandError, bad_arguments
+from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.ctl.reading import split
+from twistedetcd.cli.errors import INTERRUPTED, INVALID_INPUT, CommandError, bad_arguments
 from twistedetcd.cli.flags import INT, SWITCH, Flag, MisuseError, parse_flags
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.client.txn import prefix, range_of

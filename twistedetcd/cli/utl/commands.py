@@ -1,15 +1,18 @@
-"""The commands, each with its flags and what it does."""
+"""The commands of ``twistedetcdutl`` and their flags."""
 
 from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from select import select
-from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from twistedetcd.cli.progress import Progress
+from twistedetcd.cli.commands import Command, Tool
+from twistedetcd.cli.completion import standard_commands
+from twistedetcd.cli.errors import bad_arguments
+from twistedetcd.cli.flags import TEXT, Flag, Kind
+from twistedetcd.cli.progress import progress
 from twistedetcd.cli.utl import logs
 from twistedetcd.cli.utl.convert import OLDEST, convert, defragment, export, import_member, migrate
 from twistedetcd.cli.utl.live_import import Access, move
@@ -17,80 +20,48 @@ from twistedetcd.cli.utl.printing import hash_text, status_text
 from twistedetcd.cli.utl.recover import recover
 from twistedetcd.cli.utl.restore import Restoration, check_digest, has_digest, restore
 from twistedetcd.cli.utl.status import hash_of, status_of
-from twistedetcd.cli.utl.stores import check_there, store_at
-from twistedetcd.config import ETCD_VERSION
-from twistedetcd.config.kinds import BOOL, STRING, UINT, Kind
+from twistedetcd.cli.utl.stores import store_at
+from twistedetcd.config.kinds import BOOL, UINT
 from twistedetcd.errors import MemberError
-
-BAD_ARGUMENTS = 128
-
-
-class BadArgumentsError(Exception):
-    """Arguments that a command cannot work with; ends the program with status `BAD_ARGUMENTS`."""
-
-
-class Option(NamedTuple):
-    """A flag of a command."""
-
-    kind: Kind
-    default: str
-    help: str
-    required: bool = False
 
 
 class Arguments(NamedTuple):
-    """What a command was given."""
+    """A parsed command line.  A handler takes one and returns the text to print, if any."""
 
+    program: str
+    command: str
     words: Sequence[str]
     flags: Mapping[str, Any]
-    form: str
-    """The format of results."""
-    progress: Progress
 
+    def only_word(self) -> str:
+        """Return the positional argument of a command that takes exactly one."""
+        if len(self.words) != 1:
+            raise bad_arguments(f"{self.command} requires exactly one argument")
+        return self.words[0]
 
-class Command(NamedTuple):
-    """A command: the work of ``run`` is done when it returns, and what it returns is printed."""
-
-    about: str
-    run: Callable[[Arguments], str]
-    options: Mapping[str, Option] = MappingProxyType({})
-    words: str = ""
-    """What follows its name."""
-    has_formats: bool = False
-    """Whether its results can be had in several."""
-
-
-def _one(arguments: Arguments, command: str) -> str:
-    """The one argument that a command takes."""
-    if len(arguments.words) != 1:
-        raise BadArgumentsError(f"{command} requires exactly one argument")
-    return arguments.words[0]
-
-
-def _version(arguments: Arguments) -> str:
-    series = ETCD_VERSION.rpartition(".")[0]
-    return f"twistedetcdutl version: {ETCD_VERSION}\nAPI version: {series}"
+    def notice(self, text: str) -> None:
+        """Print a line to stderr."""
+        print(text, file=sys.stderr, flush=True)
 
 
 def _status(arguments: Arguments) -> str:
-    path = _one(arguments, "snapshot status")
+    path = arguments.only_word()
     with store_at(path) as found:
-        text = status_text(status_of(found), arguments.form)
+        text = status_text(status_of(found), arguments.flags["write-out"])
     # A member's own database never has a digest.
     if os.path.isfile(path) and (has_digest(path) or not os.path.abspath(path).endswith("/member/snap/db")):
         try:
             check_digest(path)
         except MemberError as error:
-            _say(f"Warning: snapshot restore will refuse this file: {error}")
+            arguments.notice(f"Warning: snapshot restore will refuse this file: {error}")
     return text
 
 
-def _restore(arguments: Arguments) -> str:
-    path, flags = _one(arguments, "snapshot restore"), arguments.flags
+def _restore(arguments: Arguments) -> None:
+    path, flags = arguments.only_word(), arguments.flags
     if bool(flags["bump-revision"]) != flags["mark-compacted"]:
-        raise BadArgumentsError("--mark-compacted required if --revision-bump > 0")
-    restore(path, _restoration(flags), arguments.progress)
-    return ""
+        raise bad_arguments("--mark-compacted required if --revision-bump > 0")
+    restore(path, _restoration(flags), progress())
 
 
 def _restoration(flags: Mapping[str, Any]) -> Restoration:
@@ -108,180 +79,204 @@ def _restoration(flags: Mapping[str, Any]) -> Restoration:
 
 
 def _hash(arguments: Arguments) -> str:
-    with store_at(_one(arguments, "hashkv")) as found:
-        return hash_text(hash_of(found, arguments.flags["rev"]), arguments.form)
+    with store_at(arguments.only_word()) as found:
+        return hash_text(hash_of(found, arguments.flags["rev"]), arguments.flags["write-out"])
 
 
-def _defragment(arguments: Arguments) -> str:
+def _defragment(arguments: Arguments) -> None:
     data_dir = arguments.flags["data-dir"]
     try:
         defragment(data_dir)
     except MemberError as error:
         raise MemberError(f"Failed to defragment etcd data[{data_dir}] ({error})") from error
-    return ""
 
 
-def _migrate(arguments: Arguments) -> str:
+def _migrate(arguments: Arguments) -> None:
     target = arguments.flags["target-version"]
     if target.count(".") != 1:
-        raise BadArgumentsError(f'wrong target version format, expected "X.Y", got "{target}"')
+        raise bad_arguments(f'wrong target version format, expected "X.Y", got "{target}"')
     try:
         version = tuple(map(int, target.split(".")))
     except ValueError:
-        raise BadArgumentsError(f"failed to parse target version: {target}") from None
+        raise bad_arguments(f"failed to parse target version: {target}") from None
     if version < tuple(map(int, OLDEST.split("."))):
-        raise BadArgumentsError(f'target version "{target}" not supported. Minimal "{OLDEST}"')
+        raise bad_arguments(f'target version "{target}" not supported. Minimal "{OLDEST}"')
     migrate(arguments.flags["data-dir"], target, arguments.flags["force"])
-    return ""
 
 
-def _convert(arguments: Arguments) -> str:
+def _convert(arguments: Arguments) -> None:
     flags = arguments.flags
     convert(flags["data-dir"], flags["from"], flags["to"])
-    return ""
 
 
 def _import(arguments: Arguments) -> str:
     flags = arguments.flags
     if not flags["from"]:
-        source = _one(arguments, "import")
-        import_member(
-            source, flags["data-dir"] or f"{flags['name']}.etcd", flags["backend"], arguments.progress
-        )
+        source = arguments.only_word()
+        import_member(source, flags["data-dir"] or f"{flags['name']}.etcd", flags["backend"], progress())
         return ""
     if arguments.words:
-        raise BadArgumentsError("import takes a data directory or --from, not both")
+        raise bad_arguments("import takes a data directory or --from, not both")
     access = Access(flags["from"], flags["user"], flags["cacert"], flags["cert"], flags["key"])
     wanted = _restoration(flags)
-    moved = move(access, wanted, _always if flags["yes"] else _entered, _say, arguments.progress)
+    moved = move(access, wanted, lambda: flags["yes"] or _entered(), arguments.notice, progress())
     return (
-        f"{wanted.data_dir} has all up to revision {moved.revision}.  The etcd at {access.url} has refused "
-        f"changes for {moved.seconds:.1f} s: stop it, and start the member."
+        f"{wanted.data_dir} has all data up to revision {moved.revision}.  The etcd at {access.url} has "
+        f"rejected writes for {moved.seconds:.1f} s: stop it and start the new member."
     )
 
 
-def _say(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)
-
-
-def _always() -> bool:
-    return True
-
-
 def _entered() -> bool:
-    """Whether a line, or the end of all lines, has come on stdin."""
-    ready, _, _ = select([sys.stdin], [], [], 0)
-    return bool(ready)
+    """Return whether stdin has a line to read or has reached end of file."""
+    return bool(select([sys.stdin], [], [], 0)[0])
 
 
-def _export(arguments: Arguments) -> str:
+def _export(arguments: Arguments) -> None:
     data_dir = arguments.flags["data-dir"]
-    applied = export(data_dir, _one(arguments, "export"), arguments.progress)
+    applied = export(data_dir, arguments.only_word(), progress())
     if missing := logs.lacking(data_dir, applied):
-        _say(missing)
-    return ""
+        arguments.notice(missing)
 
 
 def _recover(arguments: Arguments) -> str:
     if not arguments.words:
-        raise BadArgumentsError("recover requires the data directories of the members that are left")
+        raise bad_arguments("recover requires the data directories of the surviving members")
     return "\n".join(recover(arguments.words, arguments.flags["yes"]))
 
 
 def _wal_verify(arguments: Arguments) -> str:
-    return "\n".join(logs.verified(_one(arguments, "wal verify")))
+    return "\n".join(logs.verified(arguments.only_word()))
 
 
 def _wal_dump(arguments: Arguments) -> str:
-    directory = _one(arguments, "wal dump")
-    check_there(directory)
-    return "\n".join(logs.dumped(directory, arguments.flags["from-index"]))
+    return "\n".join(logs.dumped(arguments.only_word(), arguments.flags["from-index"]))
 
 
+# Values have the server's syntax, which also allows "yes" and "1e9".
+_SWITCH, _UINT = Kind(BOOL.parse, is_switch=True), Kind(UINT.parse)
 _PEER_URL = "http://localhost:2380"
-_DATA_DIR = Option(STRING, "", "the data directory of a member that does not run", required=True)
-_BACKEND = Option(STRING, "lmdb", "the storage engine, as the server's flag")
-_NEW_MEMBER = {
-    "data-dir": Option(STRING, "", "where the member will be; NAME.etcd when empty"),
-    "wal-dir": Option(STRING, "", "where its log will be, when not there"),
-    "name": Option(STRING, "default", "what it will be called"),
-    "initial-cluster": Option(STRING, f"default={_PEER_URL}", "NAME=URL of every member"),
-    "initial-cluster-token": Option(STRING, "etcd-cluster", "keeps like clusters apart"),
-    "initial-advertise-peer-urls": Option(STRING, _PEER_URL, "where the others will reach it"),
-    "backend": _BACKEND,
-}
+_DATA_DIR = Flag("data-dir", TEXT, "", "Data directory of a stopped member (required)")
+_TARGET = Flag("target-version", TEXT, "", "Storage version to set, such as 3.5 (required)")
+_TO = Flag("to", TEXT, "", "New backend, in the syntax of the server's --backend (required)")
+REQUIRED = (_DATA_DIR, _TARGET, _TO)
+FORMATTED = ("snapshot status", "hashkv")
+"""The commands that support ``--write-out``."""
+_NEW_MEMBER = (
+    Flag("data-dir", TEXT, "", "Data directory to create; NAME.etcd if empty"),
+    Flag("wal-dir", TEXT, "", "Write the WAL here instead of inside the data directory"),
+    Flag("name", TEXT, "default", "Name of the new member"),
+    Flag("initial-cluster", TEXT, f"default={_PEER_URL}", "NAME=URL of every member of the new cluster"),
+    Flag("initial-cluster-token", TEXT, "etcd-cluster", "Token that makes the new cluster's IDs unique"),
+    Flag("initial-advertise-peer-urls", TEXT, _PEER_URL, "URLs at which peers reach the new member"),
+    Flag("backend", TEXT, "lmdb", "Storage backend, in the syntax of the server's --backend"),
+)
 
-COMMANDS: Mapping[str, Command] = MappingProxyType(
-    {
-        "snapshot status": Command("Say what a snapshot has", _status, words="FILE", has_formats=True),
-        "snapshot restore": Command(
-            "Make a member of a new cluster from a snapshot",
-            _restore,
-            {
-                **_NEW_MEMBER,
-                "skip-hash-check": Option(BOOL, "false", "take a file without its digest"),
-                "bump-revision": Option(UINT, "0", "how much higher the revision will be"),
-                "mark-compacted": Option(BOOL, "false", "have nobody ask for older ones; goes with that"),
-                "initial-memory-map-size": Option(UINT, "0", "means nothing here"),
-            },
-            "FILE",
+COMMANDS = (
+    Command("snapshot", "<subcommand>", "Inspect and restore snapshot files"),
+    Command(
+        "snapshot status",
+        "<file>",
+        "Show a snapshot's hash, revision, key count and size",
+        _status,
+        example="snapshot status backup.db -w table",
+    ),
+    Command(
+        "snapshot restore",
+        "<file>",
+        "Create a member of a new cluster from a snapshot",
+        _restore,
+        (
+            *_NEW_MEMBER,
+            Flag("skip-hash-check", _SWITCH, "false", "Accept a file whose SHA-256 is missing or wrong"),
+            Flag("bump-revision", _UINT, "0", "Add this number to the revision; needs --mark-compacted"),
+            Flag("mark-compacted", _SWITCH, "false", "Compact at the new revision; needs --bump-revision"),
+            Flag("initial-memory-map-size", _UINT, "0", "Ignored; accepted for compatibility with etcdutl"),
         ),
-        "hashkv": Command(
-            "Hash the keys of a store, as the members do",
-            _hash,
-            {"rev": Option(UINT, "0", "up to this revision; 0 for the last")},
-            "FILE",
-            True,
+        example="snapshot restore backup.db --data-dir=m1.etcd",
+    ),
+    Command(
+        "hashkv",
+        "<file>",
+        "Hash the key history, as the HashKV RPC does",
+        _hash,
+        (Flag("rev", _UINT, "0", "Hash up to this revision; 0 for the latest"),),
+        example="hashkv backup.db --rev=1000",
+    ),
+    Command(
+        "defrag",
+        "",
+        "Reclaim free space in a stopped member's database",
+        _defragment,
+        (_DATA_DIR,),
+        example="defrag --data-dir=m1.etcd",
+    ),
+    Command(
+        "migrate",
+        "",
+        "Change a database's storage version",
+        _migrate,
+        (_DATA_DIR, _TARGET, Flag("force", _SWITCH, "false", "Allow an unsupported target version")),
+        example="migrate --data-dir=m1.etcd --target-version=3.5",
+    ),
+    Command(
+        "convert",
+        "",
+        "Convert a database to another backend",
+        _convert,
+        (_DATA_DIR, _TO, Flag("from", TEXT, "", "Fail unless this is the current backend")),
+        example="convert --data-dir=m1.etcd --to=berkeleydb",
+    ),
+    Command(
+        "import",
+        "<etcd-data-dir>|--from=URL",
+        "Create a member from an etcd data directory or a running etcd",
+        _import,
+        (
+            *_NEW_MEMBER,
+            Flag("from", TEXT, "", "Client URL of a running etcd; the cluster and TLS flags need this"),
+            Flag("yes", _SWITCH, "false", "Cut over once caught up, without waiting for Enter"),
+            Flag("user", TEXT, "", "NAME:PASSWORD of a user with the root role"),
+            Flag("cacert", TEXT, "", "PEM file of the CAs trusted for the source's certificate"),
+            Flag("cert", TEXT, "", "PEM file of the client certificate presented to the source"),
+            Flag("key", TEXT, "", "PEM file of the private key for --cert"),
         ),
-        "defrag": Command("Copy a store without its free pages", _defragment, {"data-dir": _DATA_DIR}),
-        "migrate": Command(
-            "Have a store be one of another version of etcd",
-            _migrate,
-            {
-                "data-dir": _DATA_DIR,
-                "target-version": Option(STRING, "", "such as 3.5", required=True),
-                "force": Option(BOOL, "false", "set one that is not known"),
-            },
+        example="import /var/lib/etcd --data-dir=m1.etcd",
+    ),
+    Command(
+        "export",
+        "<file>",
+        "Save a snapshot of a stopped member",
+        _export,
+        (_DATA_DIR,),
+        example="export backup.db --data-dir=m1.etcd",
+    ),
+    Command(
+        "recover",
+        "<data-dir>...",
+        "After quorum loss, make the most up-to-date member a single-member cluster",
+        _recover,
+        (Flag("yes", _SWITCH, "false", "Perform the recovery instead of a dry run"),),
+        example="recover m1.etcd m2.etcd",
+    ),
+    Command("wal", "<subcommand>", "Inspect a write-ahead log"),
+    Command("wal verify", "<dir>", "Check and summarize a WAL", _wal_verify, example="wal verify m1.etcd"),
+    Command(
+        "wal dump",
+        "<dir>",
+        "Print WAL entries without their values",
+        _wal_dump,
+        (Flag("from-index", _UINT, "0", "Raft index of the first entry to print"),),
+        example="wal dump m1.etcd --from-index=100",
+    ),
+)
+UTL: Tool = Tool(
+    "Inspect, restore and convert snapshots and the data of stopped members",
+    (
+        Flag(
+            "write-out", TEXT, "simple", "Format of status and hash output: simple, fields, json, table", "w"
         ),
-        "convert": Command(
-            "Move a store into another engine",
-            _convert,
-            {
-                "data-dir": _DATA_DIR,
-                "from": Option(STRING, "", "the engine that it has, to be sure"),
-                "to": Option(STRING, "", "the new one, as the server's flag --backend", required=True),
-            },
-        ),
-        "import": Command(
-            "Make a member of an etcd: of its data directory, or of one that runs",
-            _import,
-            {
-                **_NEW_MEMBER,
-                "from": Option(STRING, "", "URL of an etcd that runs; the other flags are for this"),
-                "yes": Option(BOOL, "false", "switch as soon as possible; otherwise when Enter is pressed"),
-                "user": Option(STRING, "", "NAME:PASSWORD of a user with the role root"),
-                "cacert": Option(STRING, "", "the authority that the etcd's certificate is from"),
-                "cert": Option(STRING, "", "a certificate to show"),
-                "key": Option(STRING, "", "its key"),
-            },
-            "ETCD_DIR|--from=URL",
-        ),
-        "export": Command(
-            "Save a snapshot of a member that does not run", _export, {"data-dir": _DATA_DIR}, "FILE"
-        ),
-        "recover": Command(
-            "Make a cluster of the member that knows most, when the majority is lost",
-            _recover,
-            {"yes": Option(BOOL, "false", "do it; otherwise only say what would be done")},
-            "DATA_DIR...",
-        ),
-        "wal verify": Command("Read a whole log, and say what it has", _wal_verify, words="DIR"),
-        "wal dump": Command(
-            "Print the entries of a log, without values",
-            _wal_dump,
-            {"from-index": Option(UINT, "0", "the first one")},
-            "DIR",
-        ),
-        "version": Command("Print the version", _version),
-    }
+    ),
+    [*(one.name for one in COMMANDS if " " not in one.name), "version", "help", "completion"],
+    lambda word: COMMANDS + standard_commands(UTL),
+    tuple(flag for one in COMMANDS for flag in one.flags if flag.kind.is_switch),
 )

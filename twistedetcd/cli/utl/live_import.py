@@ -102,7 +102,8 @@ class Source:
 
     def _connected(self) -> Any:
         if self._connection is None or self._connection.fault:
-            self._connection = blockingCallFromThread(self._reactor, self._dialer.connect, self._target)
+            connect: Any = self._dialer.connect
+            self._connection = blockingCallFromThread(self._reactor, connect, self._target)
         return self._connection
 
     def call(self, method: str, request: Message) -> Any:

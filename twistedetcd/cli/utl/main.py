@@ -1,135 +1,61 @@
-"""
-The console script ``twistedetcdutl``.
-
-Flags may stand anywhere, as with ``etcdutl``.  Results go to stdout, errors to stderr, each in one line.
-"""
+"""The console script ``twistedetcdutl``."""
 
 from __future__ import annotations
 
-import re
+import os
 import sys
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
 
-from twistedetcd.cli.flags import TEXT, Flag, Kind, MisuseError, parse_flags
-from twistedetcd.cli.progress import progress
-from twistedetcd.cli.utl.commands import (
-    BAD_ARGUMENTS,
-    COMMANDS,
-    Arguments,
-    BadArgumentsError,
-    Command,
-    Option,
-)
+from twistedetcd.cli.commands import PROGRAM, find
+from twistedetcd.cli.errors import BAD_FEATURE, ERROR, CommandError
+from twistedetcd.cli.flags import MisuseError, parse_flags, with_two_hyphens
+from twistedetcd.cli.usage import usage
+from twistedetcd.cli.utl.commands import FORMATTED, REQUIRED, UTL, Arguments
 from twistedetcd.cli.utl.printing import FORMATS
 from twistedetcd.errors import EtcdError, MemberError
 
-UNSUPPORTED = 4
-_ONE_HYPHEN = re.compile("-[a-vx-z][a-z]")
-
 
 def main() -> None:
-    """Carry out the command line."""
-    sys.exit(run(sys.argv[1:]))
+    """Run the command in ``sys.argv`` and exit the process."""
+    sys.exit(run(sys.argv[1:], os.path.basename(sys.argv[0])))
 
 
-def run(line: Sequence[str]) -> int:
-    """
-    Carry out a command.
-
-    Args:
-        line: What follows the program's name.
-
-    Returns:
-        The exit status.
-    """
+def run(line: Sequence[str], program: str = "twistedetcdutl") -> int:
+    """Execute the arguments after the program name, and return the exit status."""
     try:
-        words, given = parse_flags(_with_two_hyphens(line), _flags())
-        command, name, rest = _find(words)
-        if command is None or "help" in given:
-            print(_usage(name, command))
-            return 0
-        form = given.pop("write-out", "simple")
-        flags = _read_flags(command.options, given)
-        if form not in FORMATS or (form != "simple" and not command.has_formats):
-            return _refuse("unsupported output format", UNSUPPORTED)
-        text = command.run(Arguments(rest, flags, form, progress()))
-    except BadArgumentsError as error:
-        return _refuse(str(error), BAD_ARGUMENTS)
+        text = _execute(line, program)
+    except CommandError as error:
+        return _fail(str(error).replace(PROGRAM, program), error.status)
     except EtcdError as error:
-        return _refuse(error.message.removeprefix("etcdserver: "), 1)
+        return _fail(error.message.removeprefix("etcdserver: "))
     except (MemberError, MisuseError, ValueError) as error:
-        return _refuse(str(error), 1)
+        return _fail(str(error))
     except OSError as error:
         place = f"{error.filename}: " if error.filename else ""
-        return _refuse(f"{place}{error.strerror or error}", 1)
+        return _fail(f"{place}{error.strerror or error}")
     except KeyboardInterrupt:
-        return _refuse("interrupted; nothing has changed", 130)
+        return _fail("interrupted; nothing has changed", 130)
     if text:
         print(text)
     return 0
 
 
-def _refuse(reason: str, status: int) -> int:
+def _execute(line: Sequence[str], program: str) -> object:
+    found = find(UTL, with_two_hyphens(line))
+    command = found.command
+    words, given = parse_flags(found.rest, found.flags)
+    if command.run is None and words:
+        raise CommandError(f'unknown command "{" ".join([command.name, *words]).strip()}" for "{program}"')
+    if command.run is None or given.get("help"):
+        return usage(UTL, found, program, is_help="help" in given)
+    flags = {flag.name: given.get(flag.name, flag.initial) for flag in found.flags}
+    if missing := [f'"{flag.name}"' for flag in command.flags if flag in REQUIRED and not flags[flag.name]]:
+        raise CommandError(f"required flag(s) {', '.join(missing)} not set")
+    if flags["write-out"] not in (FORMATS if command.name in FORMATTED else ("simple",)):
+        raise CommandError("unsupported output format", BAD_FEATURE)
+    return command.run(Arguments(program, command.name, words, flags))
+
+
+def _fail(reason: str, status: int = ERROR) -> int:
     print(f"Error: {reason}", file=sys.stderr)
     return status
-
-
-def _flags() -> list[Flag]:
-    """Those of all commands, for they may stand before the command; their values remain text for now."""
-    options = {name: one for command in COMMANDS.values() for name, one in command.options.items()}
-    flags = [Flag(name, Kind(str, one.kind.is_switch), "", one.help) for name, one in options.items()]
-    return [
-        *flags,
-        Flag("write-out", TEXT, "", "", "w"),
-        Flag("help", Kind(str, is_switch=True), "", "", "h"),
-    ]
-
-
-def _with_two_hyphens(line: Sequence[str]) -> list[str]:
-    """One hyphen before a name does as well, as with the server's flags."""
-    return [f"-{word}" if _ONE_HYPHEN.match(word) else word for word in line]
-
-
-def _find(words: Sequence[str]) -> tuple[Command | None, str, Sequence[str]]:
-    """The command that words begin with; none for a group, or for nothing at all."""
-    for length in (2, 1):
-        name = " ".join(words[:length])
-        if len(words) >= length and name in COMMANDS:
-            return COMMANDS[name], name, words[length:]
-    group = words[0] if words else ""
-    if len(words) > 1 or (group and not any(name.startswith(f"{group} ") for name in COMMANDS)):
-        raise ValueError(f'unknown command "{" ".join(words)}" for "twistedetcdutl"')
-    return None, group, ()
-
-
-def _read_flags(options: Mapping[str, Option], given: Mapping[str, str | None]) -> dict[str, Any]:
-    for name in given:
-        if name not in options:
-            raise ValueError(f"unknown flag: --{name}")
-    missing = [f'"{name}"' for name, option in options.items() if option.required and not given.get(name)]
-    if missing:
-        raise ValueError(f"required flag(s) {', '.join(missing)} not set")
-    flags = {}
-    for name, option in options.items():
-        text = given.get(name)
-        try:
-            flags[name] = option.kind.parse(option.default if text is None else text)
-        except ValueError as error:
-            raise ValueError(f'invalid argument "{text}" for "--{name}" flag: {error}') from error
-    return flags
-
-
-def _usage(name: str, command: Command | None) -> str:
-    if command is None:
-        shown = {one: about for one, about in COMMANDS.items() if one.startswith(name)}
-        lines = ["Usage: twistedetcdutl COMMAND [flags]", ""]
-        return "\n".join([*lines, *(f"  {one:18}{about.about}" for one, about in shown.items())])
-    words = " ".join(filter(None, ("Usage: twistedetcdutl", name, command.words, "[flags]")))
-    lines = [words, "", f"{command.about}.", ""]
-    for flag, option in command.options.items():
-        default = f" (default '{option.default}')" if option.default not in ("", "0", "false") else ""
-        lines += [f"  --{flag}={option.kind.word}", f"      {option.help}{default}"]
-    if command.has_formats:
-        lines.append(f"  -w, --write-out={'|'.join(FORMATS)}")
-    return "\n".join(lines)

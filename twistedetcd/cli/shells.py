@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from shlex import quote
 from typing import NamedTuple
 
-from twistedetcd.cli.ctl.commands import ROOT, Command, every_command
-from twistedetcd.cli.ctl.globals import GLOBAL_FLAGS
+from twistedetcd.cli.commands import Command, Tool
 from twistedetcd.cli.flags import Flag
 
 
@@ -26,15 +25,15 @@ class _Candidates(NamedTuple):
     flags: tuple[Flag, ...]
 
 
-def _all() -> Iterator[_Candidates]:
+def _all(tool: Tool) -> Iterator[_Candidates]:
     """Yield completion candidates, most specific first: commands, then groups, then the top level."""
-    commands = list(every_command())
+    commands = tool.commands()
     groups = {command.name: command for command in commands if command.run is None}
     for command in commands:
         if command.run is not None:
             group = groups.get(command.name.partition(" ")[0])
             yield _Candidates(command.name, {}, command.flags + (group.flags if group else ()))
-    for group in (*groups.values(), ROOT):
+    for group in (*groups.values(), Command("", "", tool.about)):
         inside = [one for one in commands if _parent(one) == group.name]
         yield _Candidates(group.name, {one.name.rpartition(" ")[2]: one.about for one in inside}, group.flags)
 
@@ -43,7 +42,7 @@ def _parent(command: Command) -> str:
     return command.name.rpartition(" ")[0]
 
 
-def _bash(program: str) -> Iterator[str]:
+def _bash(tool: Tool, program: str) -> Iterator[str]:
     yield f"""\
 _{program}() {{
     local typed="" word skips="" found
@@ -54,18 +53,18 @@ _{program}() {{
         fi
     done
     case $typed in"""
-    for one in _all():
+    for one in _all(tool):
         found = " ".join([*one.words, *(f"--{flag.name}" for flag in one.flags)])
         yield f"        {quote(f'{one.name} ') if one.name else ''}*) found={quote(found)} ;;"
     yield f"""\
     esac
-    found+=" --help {" ".join(f"--{flag.name}" for flag in GLOBAL_FLAGS)}"
+    found+=" --help {" ".join(f"--{flag.name}" for flag in tool.flags)}"
     COMPREPLY=($(compgen -W "$found" -- "${{COMP_WORDS[COMP_CWORD]}}"))
 }}
 complete -o default -F _{program} {program}"""
 
 
-def _zsh(program: str) -> Iterator[str]:
+def _zsh(tool: Tool, program: str) -> Iterator[str]:
     yield f"""\
 #compdef {program}
 compdef _{program} {program}
@@ -76,13 +75,13 @@ _{program}() {{
         [[ $word == -* ]] || typed+="$word "
     done
     case $typed in"""
-    for one in _all():
+    for one in _all(tool):
         commands = " ".join(quote(f"{word}:{about}") for word, about in one.words.items())
         pattern = f"{quote(f'{one.name} ')}*" if one.name else "*"
         yield f"        {pattern}) commands=({commands}) flags=({_described(one.flags)}) ;;"
     yield f"""\
     esac
-    flags+=(--help {_described(GLOBAL_FLAGS)})
+    flags+=(--help {_described(tool.flags)})
     if [[ $PREFIX == -* ]]; then _describe -o flag flags
     elif (( $#commands )); then _describe command commands
     else _files
@@ -95,7 +94,7 @@ def _described(flags: tuple[Flag, ...]) -> str:
     return " ".join(quote(f"--{flag.name}:{flag.about}") for flag in flags)
 
 
-def _fish(program: str) -> Iterator[str]:
+def _fish(tool: Tool, program: str) -> Iterator[str]:
     yield f"""\
 function __{program}_typed
     set -l typed (commandline -opc)
@@ -103,9 +102,9 @@ function __{program}_typed
     string match --quiet -- $argv[1] "$typed "
 end
 complete -c {program} -l help"""
-    for flag in GLOBAL_FLAGS:
+    for flag in tool.flags:
         yield _fish_flag(program, flag)
-    for one in _all():
+    for one in _all(tool):
         here = quote(f"__{program}_typed {quote(f'{one.name} ')}")
         inside = quote(f"__{program}_typed {quote(f'{one.name} *')}")
         for word, about in one.words.items():
@@ -119,15 +118,5 @@ def _fish_flag(program: str, flag: Flag) -> str:
     return f"complete -c {program} -l {flag.name}{needs_value} -d {quote(flag.about)}"
 
 
-_SCRIPTS: Mapping[str, Callable[[str], Iterator[str]]] = {"bash": _bash, "fish": _fish, "zsh": _zsh}
-
-
-def script(shell: str, program: str) -> str:
-    """
-    Return the tab completion script for a shell.
-
-    Args:
-        shell: ``bash``, ``fish`` or ``zsh``.
-        program: The program name to complete.
-    """
-    return "\n".join(_SCRIPTS[shell](program))
+SCRIPTS = {"bash": _bash, "fish": _fish, "zsh": _zsh}
+"""For each shell, a function of a tool and its program name that yields the script's lines."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from twistedetcd.cli.ctl.commands import HELP, PROGRAM, ROOT, Command, Found, every_command, group
+from twistedetcd.cli.commands import HELP, PROGRAM, Command, Found, Tool
 from twistedetcd.cli.flags import LIST, TEXT, Flag
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.cli.printing import columns
@@ -12,17 +12,18 @@ from twistedetcd.cli.printing import columns
 API_VERSION = "3.6"
 
 
-def usage(found: Found, program: str, is_help: bool) -> str:
+def usage(tool: Tool, found: Found, program: str, is_help: bool) -> str:
     """
     Return the usage screen of a command.
 
     Args:
+        tool: The program's commands.
         found: The command and its inherited flags.
         program: The name that the program was invoked by.
         is_help: Whether to add the description, examples and flags that are newer than etcdctl 3.6.
     """
     command = found.command
-    is_root = command is ROOT
+    is_root = not command.name
     name = command.name or program
     synopsis = " ".join(filter(None, (program, command.name, "[flags]", command.words)))
     sections = {"NAME": [f"{name} - {command.about}"], "USAGE": [synopsis]}
@@ -33,12 +34,12 @@ def usage(found: Found, program: str, is_help: bool) -> str:
     if command.run is None:
         sections["API VERSION"] = [API_VERSION]
         sections["COMMANDS"] = [
-            f"{one.name.removeprefix(command.name).strip()}\t{one.about}" for one in _runnable(command)
+            f"{one.name.removeprefix(command.name).strip()}\t{one.about}" for one in _runnable(tool, command)
         ]
     if is_help and command.description:
         sections["DESCRIPTION"] = command.description.replace(PROGRAM, program).split("\n")
     if is_help and not is_root:
-        sections["EXAMPLES"] = [f"{program} {one.example}" for one in _runnable(command)]
+        sections["EXAMPLES"] = [f"{program} {one.example}" for one in _runnable(tool, command)]
     own = (*command.flags, HELP)
     sections["OPTIONS"] = _options((*own, *found.inherited) if is_root else own, is_help)
     if not is_root:
@@ -46,15 +47,20 @@ def usage(found: Found, program: str, is_help: bool) -> str:
     return "\n".join(_written(title, lines) for title, lines in sections.items())
 
 
+def options_text(flags: Sequence[Flag]) -> str:
+    """Return the section of a usage screen that lists flags."""
+    return _written("OPTIONS", _options(flags, is_help=True))
+
+
 def _written(title: str, lines: Sequence[str]) -> str:
     return columns("\n".join([f"{title}:", *(f"  {line}" for line in lines), ""]))
 
 
-def _runnable(command: Command) -> list[Command]:
+def _runnable(tool: Tool, command: Command) -> list[Command]:
     """Return a group's subcommands in alphabetical order, or the command itself if it is not a group."""
     if command.run is not None:
         return [command]
-    members = every_command() if command is ROOT else sorted(group(command.name).values())
+    members = sorted(tool.group(command.name).values()) if command.name else tool.commands()
     return [one for one in members if one.run is not None]
 
 

@@ -1,4 +1,4 @@
-"""The exit statuses of ``etcdctl``, and the exception that carries one."""
+"""The exit statuses of ``etcdctl`` and ``etcdutl``, and the exception that carries one."""
 
 from __future__ import annotations
 

@@ -1,0 +1,65 @@
+"""The commands that both tools have: ``version``, ``help`` and ``completion``."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from twistedetcd.cli.commands import Command, Tool, find
+from twistedetcd.cli.errors import CommandError
+from twistedetcd.cli.flags import MisuseError
+from twistedetcd.cli.numbers import quoted
+from twistedetcd.cli.shells import SCRIPTS
+from twistedetcd.cli.usage import API_VERSION, usage
+
+_SETUP = """\
+Add the line for your shell to its startup file (for zsh, after compinit):
+
+  ~/.bashrc                    eval "$({program} completion bash)"
+  ~/.zshrc                     eval "$({program} completion zsh)"
+  ~/.config/fish/config.fish   {program} completion fish | source"""
+
+
+def _version(call: Any) -> str:
+    from twistedetcd.config import ETCD_VERSION
+
+    return f"{call.program} version: {ETCD_VERSION}\nAPI version: {API_VERSION}"
+
+
+def _help(tool: Tool, call: Any) -> str:
+    try:
+        found = find(tool, call.words)
+    except CommandError:
+        call.notice(f"Unknown help topic [{' '.join(f'`{word}`' for word in call.words)}]")
+        found = find(tool, ())
+    return usage(tool, found, call.program, is_help=True)
+
+
+def _completion(tool: Tool, call: Any) -> str:
+    if len(call.words) != 1:
+        raise MisuseError(f"accepts 1 arg(s), received {len(call.words)}")
+    [shell] = call.words
+    if shell == "powershell":
+        raise CommandError(
+            "PowerShell completion is not supported; use the script that etcd's tool generates"
+        )
+    if shell not in SCRIPTS:
+        raise MisuseError(f"invalid argument {quoted(shell)} for {quoted(f'{call.program} completion')}")
+    return "\n".join(SCRIPTS[shell](tool, call.program))
+
+
+def standard_commands(tool: Tool) -> tuple[Command, ...]:
+    """Return the commands for a tool whose invocations have ``program``, ``words`` and ``notice``."""
+    explain, script = partial(_help, tool), partial(_completion, tool)
+    return (
+        Command("version", "", "Show the matching etcd release and API version", _version, example="version"),
+        Command("help", "[command]", "Show a command's usage and flags", explain, example="help snapshot"),
+        Command(
+            "completion",
+            "<bash|fish|zsh>",
+            "Print a shell script that enables tab completion",
+            script,
+            description=_SETUP,
+            example="completion bash",
+        ),
+    )
