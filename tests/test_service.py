@@ -645,7 +645,7 @@ class LifeTests(ServiceCase):
         sentence = f"[Errno 28] No space left on device: '{segment}'"
         self.assertEqual([sentence], [failure.getErrorMessage() for failure in failures])
         [said] = [event for event in events if event["log_level"] == LogLevel.critical]
-        self.assertEqual(f"The member stops: {sentence}", formatEvent(said))
+        self.assertEqual(f"stopping the member: {sentence}", formatEvent(said))
         yield etcd.stopService()
         etcd = yield self.started()
         self.assertEqual((1, 0), (etcd.member.store.count(b"a", None), etcd.member.store.count(b"b", None)))

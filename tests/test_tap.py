@@ -199,7 +199,7 @@ class ProcessTests(TapCase):
         self.patch(reactor, "callWhenRunning", lambda stop: stop())
         self.patch(reactor, "stop", lambda: ended.append("stop"))
         self.patch(tap.yielding, "standalone", False)
-        for name in ("print_threads", "go_on"):
+        for name in ("print_threads", "ignore_signals"):
             self.patch(tap, name, lambda: None)
         self.addCleanup(signal.signal, signal.SIGINT, signal.getsignal(signal.SIGINT))
         return MemberProcess(self.options(*flags).config, own_log=False), ended
@@ -279,7 +279,7 @@ class ProcessTests(TapCase):
         self.patch(process._etcd, "stopService", lambda: fail(MemberError("the disk is full")))
         with capturedLogs() as logged:
             self.successResultOf(process.stopService())
-        self.assertEqual(["The member stops: the disk is full"], [formatEvent(event) for event in logged])
+        self.assertEqual(["stopping the member: the disk is full"], [formatEvent(event) for event in logged])
         self.assertEqual([tap._exit_failed, "stop"], ended)
         self.patch(process._etcd, "stopService", lambda: fail(ValueError("a fault")))
         self.successResultOf(process.stopService())
@@ -314,7 +314,7 @@ class ProcessTests(TapCase):
         told: dict[int, Any] = {}
         self.patch(signal, "getsignal", lambda number: theirs.get(number, signal.SIG_DFL))
         self.patch(signal, "signal", told.__setitem__)
-        tap.go_on()
+        tap.ignore_signals()
         self.assertEqual({signal.SIG_IGN}, set(told.values()))
         self.assertIn(signal.SIGUSR2, told)
         self.assertNotIn(signal.SIGUSR1, told)

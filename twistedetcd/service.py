@@ -398,7 +398,7 @@ class EtcdService(MultiService):
     def _fatal(self, failure: Failure) -> None:
         if not failure.check(MemberError, OSError, MemberRemovedError):
             self._log.failure("the member failed unexpectedly", failure)
-        self._log.critical("The member stops: {reason}", reason=failure.getErrorMessage())
+        self._log.critical("stopping the member: {reason}", reason=failure.getErrorMessage())
         if self._on_fatal is not None:
             self._on_fatal(failure)
 

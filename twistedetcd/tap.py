@@ -1,9 +1,9 @@
 """
-tap: the plugin that twistd runs, and the only module that changes settings of the whole process.
+The twistd plugin, and the only module that changes process-wide settings.
 
-``twistd etcd FLAGS`` hands the raw flags to `twistedetcd.config.parse`.  The garbage collector, the log, the
-signals and the exit status are set here, and the service manager is told, because an application that embeds
-`EtcdService` decides about them itself.
+``twistd etcd FLAGS`` passes the raw flags to `twistedetcd.config.parse`.  Garbage collection, logging,
+signals, the exit status and systemd notifications are handled here, because an application that embeds
+`EtcdService` controls them itself.
 """
 
 from __future__ import annotations
@@ -51,11 +51,11 @@ from twistedetcd.util.twisted_private import exit_signal
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # malloc.h
 _MAPPED_BYTES_MIN = 8 * 1024 * 1024  # larger allocations do go back to the kernel when they are freed
 _KEPT_BYTES_MAX = 64 * 1024 * 1024  # at the end of the heap
-_COLLECT_AFTER = 100_000  # allocations: the collector must not go through a million keys every turn
+_COLLECT_AFTER = 100_000  # allocations; frequent collections would keep traversing every key
 _OPTIMISATIONS = "rewrite:virtualize:string:pure:earlyforce:heap"
-"""Those that PyPy's compiler carries out: all but ``intbounds`` and ``unroll``."""
-_MEANINGLESS = ("SIGUSR1", "SIGUSR2", "SIGALRM", "SIGVTALRM", "SIGPROF", "SIGXCPU", "SIGIO", "SIGPWR")
-"""Signals that end a process which says nothing about them."""
+"""PyPy's JIT optimizations, except ``intbounds`` and ``unroll``."""
+_IGNORED_SIGNALS = ("SIGUSR1", "SIGUSR2", "SIGALRM", "SIGVTALRM", "SIGPROF", "SIGXCPU", "SIGIO", "SIGPWR")
+"""Signals that terminate a process by default, but that Go programs ignore."""
 _LOADED = (
     "loaded server configuration, other configuration command line flags and environment variables "
     "will be ignored if provided"
@@ -63,12 +63,12 @@ _LOADED = (
 _STARTUP_WAIT_SECONDS = 2.0
 """How long ``twistd etcd`` waits for a daemon that depends on other processes before it reports success."""
 _USAGES = {"gateway": gateway.USAGE, "alias": aliases.USAGE}
-"""The commands beside the member itself, and what there is to say about each."""
+"""The usage text of each subcommand."""
 _log = Logger()
 
 
 class Options(TwistedOptions):
-    """The flags of ``twistd etcd``; their one parser is `twistedetcd.config.parse`."""
+    """The flags of ``twistd etcd``, parsed by `twistedetcd.config.parse`."""
 
     synopsis = "[etcd's flags; --help lists them]"
     config: Config
@@ -118,8 +118,8 @@ class CannotStartError(SystemExit, Exception):
     """
     An exit that twistd cleans up after.
 
-    As an exception it makes twistd remove its pid file and tell the shell that waits for a daemon; as an exit
-    it ends the process with its status and without a traceback: the log has said why.
+    As an `Exception`, it makes twistd remove its PID file and report the error to the parent process.  As a
+    `SystemExit`, it exits with status 1 and no traceback; the reason has already been logged.
     """
 
     def __init__(self, reason: str) -> None:
@@ -132,10 +132,10 @@ class CannotStartError(SystemExit, Exception):
 
 class OwnProcess(MultiService):
     """
-    A process whose purpose is what it serves; its settings and signals, its log and its manager are ours.
+    The root service of a standalone process: sets up signals, logging, tuning and systemd notifications.
 
     Args:
-        own_log: Whether the log is ours to write, as etcd does, or twistd's.
+        own_log: Whether to log in etcd's format instead of using twistd's log.
         twistd: The options of twistd, if it runs the process.
     """
 
@@ -149,7 +149,7 @@ class OwnProcess(MultiService):
         self._manager = Notifier(os.environ, os.getpid())  # before twistd's fork
 
     def log_observer(self) -> ILogObserver:
-        """The log as etcd writes it when no flag says otherwise."""
+        """Return an observer with etcd's default log format, level and output."""
         return observer(sys.stderr, "info", "json")
 
     def setServiceParent(self, parent: Any) -> None:
@@ -166,7 +166,7 @@ class OwnProcess(MultiService):
         keep_compiled()
         stop_once()
         print_threads()
-        go_on()
+        ignore_signals()
         _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # each client needs one
         clock: Any = reactor
@@ -175,16 +175,15 @@ class OwnProcess(MultiService):
         try:
             super().startService()
         finally:
-            # The reactor takes over from this handler only.  A shell that starts a process in the background
-            # for a script has the signal ignored.
+            # The reactor replaces only this handler, and a script's background jobs start with SIG_IGN.
             signal.signal(signal.SIGINT, signal.default_int_handler)
         if not self._is_ready:
             self._status.postpone()
 
     def stopService(self) -> Deferred[Any]:
         self._manager.tell("STOPPING=1")
-        _tell_signal()
-        # As MultiService does, which leaves a failure to be found, with its traceback, as garbage.
+        _log_signal()
+        # MultiService.stopService would leave failures unhandled until they are garbage collected.
         Service.stopService(self)
         stopping = [maybeDeferred(service.stopService) for service in reversed(list(self))]
         stopped = DeferredList([one.addErrback(self.not_stopped) for one in stopping])
@@ -192,11 +191,7 @@ class OwnProcess(MultiService):
         return stopped.addCallback(lambda _: self._manager.end())
 
     def settled(self) -> None:
-        """
-        Tell the manager, and exempt all objects of now from garbage collection, since they stay.
-
-        PyPy's collector looks at old objects seldom, and cannot be told.
-        """
+        """Report readiness and, on CPython, exempt the long-lived startup objects from garbage collection."""
         self._manager.tell("READY=1")
         self._is_ready = True
         self._status.succeed()
@@ -206,19 +201,17 @@ class OwnProcess(MultiService):
             gc.set_threshold(_COLLECT_AFTER, 50, 50)
 
     def not_stopped(self, failure: Failure) -> None:
-        """A service could not stop as it should."""
-        _log.failure("What failed at the end was not expected", failure)
+        """Log a child service's failure to stop, and exit with status 1."""
+        _log.failure("shutdown failed unexpectedly", failure)
         end_failed()
 
 
 class MemberProcess(OwnProcess):
     """
-    The process of one member: it ends, with status 1, when the member cannot start or go on.
-
-    So it is for one that was removed from its cluster.
+    A standalone member.  It exits with status 1 if the member cannot start, fails or is removed.
 
     Args:
-        config: The member's.
+        config: The member's configuration.
         own_log: As for `OwnProcess`.
         twistd: As for `OwnProcess`.
     """
@@ -233,7 +226,7 @@ class MemberProcess(OwnProcess):
         self._etcd.ready.addCallbacks(lambda _: self.settled(), lambda _: None)
 
     def log_observer(self) -> ILogObserver:
-        """The log that the configuration describes."""
+        """Return an observer for the configured log format, level and outputs."""
         return _observer(self._config, _twistd_log_path(self._twistd))
 
     def _failed(self, failure: Failure) -> None:
@@ -274,16 +267,16 @@ class MemberProcess(OwnProcess):
         if not failure.check(MemberError):
             super().not_stopped(failure)
             return
-        _log.critical("The member stops: {reason}", reason=failure.getErrorMessage())
+        _log.critical("stopping the member: {reason}", reason=failure.getErrorMessage())
         end_failed()
 
 
 class GatewayProcess(OwnProcess):
     """
-    The process of one gateway: it ends, with status 1, when the gateway cannot start.
+    A standalone TCP gateway.  It exits with status 1 if the gateway cannot start.
 
     Args:
-        config: What the command was told.
+        config: The gateway's configuration.
         own_log: As for `OwnProcess`.
         twistd: As for `OwnProcess`.
     """
@@ -317,7 +310,7 @@ def _open_twistd_log(path: str) -> Any:
 def _observer(config: Config, twistd_log: str | None) -> ILogObserver:
     """Open the configured log outputs; ``twistd_log``, if given, replaces the standard streams."""
     rotation = parse_rotation(config.log_rotation_config_json) if config.enable_log_rotation else None
-    # The manager of a service hands to the journal what it says on stderr.
+    # systemd forwards a service's stderr to the journal.
     streams = dict.fromkeys(("default", "stderr", "systemd/journal"), sys.stderr) | {"stdout": sys.stdout}
     outs: list[Any] = []
     names = [twistd_log if twistd_log and name in streams else name for name in config.log_outputs]
@@ -335,7 +328,7 @@ def _observer(config: Config, twistd_log: str | None) -> ILogObserver:
     return observers[0] if len(observers) == 1 else LogPublisher(*observers)
 
 
-def _tell_signal() -> None:
+def _log_signal() -> None:
     """Log which signal stops the process, if one does."""
     from twisted.internet import reactor
 
@@ -347,10 +340,9 @@ def _tell_signal() -> None:
 
 def stop_once() -> None:
     """
-    Have the reactor take a second call of ``stop`` for the first.
+    Make ``reactor.stop`` idempotent.
 
-    It may come by another signal, or because the member failed while it was stopping.  Twisted's own raises
-    an error then, whose traceback would be the last that the log says.
+    A second signal, or a failure during shutdown, would otherwise end the log with a misleading traceback.
     """
     from twisted.internet import reactor
 
@@ -365,22 +357,14 @@ def stop_once() -> None:
 
 
 def print_threads() -> None:
-    """
-    Have SIGQUIT print to stderr what every thread does, and end the process with status 2, as Go's does.
-
-    It is printed at once, even if the reactor hangs.
-    """
+    """Make SIGQUIT dump all thread stacks, even if the reactor hangs, and exit with status 2 as Go does."""
     signal.signal(signal.SIGQUIT, lambda *_: os._exit(2))
     faulthandler.register(signal.SIGQUIT, file=2, all_threads=True, chain=True)
 
 
-def go_on() -> None:
-    """
-    Have the process go on after signals that mean nothing to it, as a program in Go does.
-
-    One that has a handler keeps it: with SIGUSR1 twistd begins its log file anew.
-    """
-    for name in _MEANINGLESS:
+def ignore_signals() -> None:
+    """Ignore the signals that Go programs ignore, unless they have a handler, like twistd's for SIGUSR1."""
+    for name in _IGNORED_SIGNALS:
         number = getattr(signal, name, None)  # not every system has all
         if number is not None and signal.getsignal(number) is signal.SIG_DFL:
             signal.signal(number, signal.SIG_IGN)
@@ -388,10 +372,10 @@ def go_on() -> None:
 
 def keep_memory() -> None:
     """
-    Have the C library keep freed memory for the next allocations.
+    Make glibc keep freed memory for reuse; other C libraries are unaffected.
 
-    glibc returns large pieces to the kernel at once, which then clears the same pages for every answer: a
-    third to a half of what a range of 1,000 keys cost.  Other C libraries do not have this call.
+    By default it returns large blocks to the kernel, which then zeroes the same pages for every response.
+    That costs a third to a half of the time for a range of 1,000 keys.
     """
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:
@@ -401,10 +385,10 @@ def keep_memory() -> None:
 
 def keep_compiled() -> None:
     """
-    Have PyPy's compiler leave out two of its optimisations.
+    Disable two JIT optimizations on PyPy, for which support is experimental.
 
-    With what it concludes of the bounds of integers, PyPy 7.3.19 gives up the loop that applies entries when
-    the load changes, and goes on at half the speed.  To unroll loops makes the start longer.
+    With integer bounds analysis, PyPy 7.3.19 discards the compiled apply loop when the workload changes,
+    which halves throughput.  Loop unrolling lengthens warm-up.
     """
     if python_implementation() == "PyPy":
         import_module("pypyjit").set_param(f"enable_opts={_OPTIMISATIONS}")
@@ -412,11 +396,9 @@ def keep_compiled() -> None:
 
 def keep_time() -> None:
     """
-    Have the reactor use the monotonic clock.
+    Switch the reactor to the monotonic clock, so that setting the wall clock back does not delay timers.
 
-    Its own is the wall clock: once that is set back by an hour, no timer would fire for an hour.  Call this
-    before the reactor has its first timer, which would be due by the old clock: after twistd's fork, and
-    before anything is started.
+    Call this after twistd forks and before any timer is scheduled.
     """
     from twisted.internet import reactor
 
@@ -442,7 +424,7 @@ def _exit_failed() -> None:
 
 
 def makeService(options: Options) -> IService:
-    """Make the service that ``twistd etcd`` runs; opens nothing."""
+    """Create the service that ``twistd etcd`` runs, without opening any resources."""
     twistd: Any = options.parent
     path = _twistd_log_path(twistd)
     own_log = path is None
@@ -459,7 +441,7 @@ def makeService(options: Options) -> IService:
 
 
 def main() -> None:
-    """The console script ``twistedetcd``: ``twistd -n --pidfile= etcd``, with the flags that follow."""
+    """Run the ``twistedetcd`` command, which is equivalent to ``twistd -n --pidfile= etcd``."""
     from twisted.scripts.twistd import run
 
     sys.argv[1:1] = ["-n", "--pidfile=", "etcd"]

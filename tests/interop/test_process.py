@@ -187,7 +187,7 @@ class SignalTests(ProcessCase):
             lines = [line for line in server.log.read_text().splitlines() if line.startswith("{")]
             self.assertNotIn("Traceback", str(lines))
             [said] = [line["msg"] for line in map(json.loads, lines) if line["level"] == "fatal"]
-            self.assertRegex(said, r"^The member stops: .*File too large")
+            self.assertRegex(said, r"^stopping the member: .*File too large")
 
 
 class EndTests(ProcessCase):

@@ -401,4 +401,4 @@ class ReloadTests(TLSCase):
         self.assertEqual("renewed", self.shown())
         self.put(self.client_files)
         said = self.server.log.read_text()
-        self.assertEqual(1, said.count("Changed files of TLS cannot be used, the old ones stay: "), said)
+        self.assertEqual(1, said.count("cannot reload TLS files; keeping the previous ones: "), said)

@@ -1,4 +1,4 @@
-"""What Twisted's plugin system finds: ``twistd etcd``, and the parts of a member that are chosen by name."""
+"""Registers ``twistd etcd`` and the built-in backend, peer transport and WAL plugins."""
 
 from twisted.application.service import ServiceMaker
 

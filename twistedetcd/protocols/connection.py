@@ -1,4 +1,4 @@
-"""The Protocol around the state machines: it moves bytes, and knows nothing of their meaning."""
+"""The Twisted protocol that moves bytes between a transport and the gRPC state machine."""
 
 from __future__ import annotations
 
@@ -22,19 +22,18 @@ from twistedetcd.protocols.writing import has_room, read_now, write_now
 if TYPE_CHECKING:
     from twistedetcd.protocols.port import ClientPortFactory
 
-QUEUED_BYTES_MAX = 1 << 20  # output that the client does not read: above it we do not read either
-CALLS_MAX = 1000  # unary calls in progress on one connection: the same
-DRAIN_PING_SECONDS_MAX = 1.0  # for a client to answer before its connection takes no more calls
+QUEUED_BYTES_MAX = 1 << 20  # reading pauses above this much unsent output
+CALLS_MAX = 1000  # reading pauses above this many unary calls in flight on a connection
+DRAIN_PING_SECONDS_MAX = 1.0  # wait for the PING acknowledgement before refusing new calls
 
 
 @implementer(IPushProducer)
 class GRPCProtocol(Protocol):
     """
-    One client over HTTP/2.
+    A client's HTTP/2 connection.
 
-    It is its transport's producer: output the transport will not take waits here, and while too much of it
-    waits, or too many calls are in progress, nothing is read.  A TCP transport that has nothing of ours left
-    is written to directly, which saves a turn of the reactor and three system calls a write.
+    It queues output while the transport is full, and pauses reading while too much output or too many calls
+    are pending.  It writes directly to an idle TCP socket, saving a reactor iteration and three system calls.
     """
 
     _log = Logger()
@@ -64,8 +63,8 @@ class GRPCProtocol(Protocol):
         self._waiting_bytes = 0
         self._reading = True
         self._closing = False
-        self._resuming = False  # a postponed read will be carried out again in the next turn
-        self._write: Callable[[bytes], bool]  # whether all of it has left
+        self._resuming = False  # postponed reads are scheduled for the next reactor iteration
+        self._write: Callable[[bytes], bool]  # returns whether everything was sent
 
     def connectionMade(self) -> None:
         if has_room(self.transport):
@@ -77,8 +76,10 @@ class GRPCProtocol(Protocol):
         send_at_once(self.transport)
         self.grpc.peer = self.transport.getPeer()
         if ISSLTransport.providedBy(self.transport):
-            shown: Any = self.transport.getPeerCertificate()
-            self.grpc.common_name = None if shown is None else common_name(shown.to_cryptography())
+            certificate: Any = self.transport.getPeerCertificate()
+            self.grpc.common_name = (
+                None if certificate is None else common_name(certificate.to_cryptography())
+            )
         self.transport.registerProducer(self, True)
         if self._factory.http is not None:
             self.grpc.exchange = partial(self._exchange, self._factory.http)
@@ -98,14 +99,14 @@ class GRPCProtocol(Protocol):
         try:
             calls = self.grpc.receive(data, now)
         except Exception:
-            self._broken("A stream's handler failed; its connection is closed")
+            self._broken("stream handler failed; closing the connection")
         else:
             if self.grpc.in_progress > CALLS_MAX:
                 self._pause_reading()
         self._turn.received(self, calls)
 
     def look(self) -> None:
-        """Take in what the client has sent by now, if anything."""
+        """Poll the socket and process any available input."""
         if self._reading and not self._closing:
             read_now(self.transport)
 
@@ -118,10 +119,10 @@ class GRPCProtocol(Protocol):
         try:
             self.grpc.lost()
         except Exception:
-            self._log.failure("A call could not be cancelled")
+            self._log.failure("failed to cancel a call")
 
     def _call_failed(self) -> None:
-        self._log.failure("A unary call's handler failed")
+        self._log.failure("unary call handler failed")
 
     def _broken(self, what: str) -> None:
         """Close the connection after a handler's bug: its state can no longer be trusted."""
@@ -132,23 +133,23 @@ class GRPCProtocol(Protocol):
 
     def expire(self, now: float) -> float | None:
         """
-        End the calls whose deadline has passed, and the connection if its time has come.
+        Enforce call deadlines, keepalive and the connection's lifetime.
 
         Returns:
-            When something is due next; ``None`` if something goes on until then.
+            The next deadline, or ``None`` if the connection must be checked in every round.
         """
         try:
             self.grpc.expire(now, self._reading)
         except Exception:
-            self._broken("A call that ran out of time made a handler fail; its connection is closed")
+            self._broken("handler failed when its deadline expired; closing the connection")
             return None
         if self.grpc.postponed:
-            self._resume_soon()  # the client may have given up what it did not read
+            self._resume_soon()  # the client may have cancelled calls with unread responses
         draining = self._drain_begun is not None and not self.grpc.http2.draining
         if draining and self._drain_begun is not None and now - self._drain_begun > DRAIN_PING_SECONDS_MAX:
             self.grpc.finish_draining()
         if not self._reading and not self._blocked:
-            self._lifetime.heard_at = now  # nothing is heard because nothing is read
+            self._lifetime.heard_at = now  # the silence is ours: reading is paused
         verdict = self._lifetime.check(now, bool(self.grpc.http2.streams))
         if verdict is Verdict.PING:
             self.grpc.ping()
@@ -166,8 +167,8 @@ class GRPCProtocol(Protocol):
         self._turn.write(self)
 
     def flush(self) -> bool:
-        """Write what the turn made; see `twistedetcd.protocols.turn.Flushable.flush`."""
-        left = False
+        """Write the pending output; return whether all of it was sent."""
+        sent = False
         out = self.grpc.taken()
         if self._blocked:
             length = sum(map(len, out))
@@ -181,19 +182,19 @@ class GRPCProtocol(Protocol):
         elif out:
             data = b"".join(out)
             self._counters.sent_bytes += len(data)
-            left = self._write(data)
+            sent = self._write(data)
             if not self._reading:
                 self._resume_reading()
             if self.grpc.http2.ready and not self._blocked:
-                self._go_on()
+                self._resume_streams()
         if self.grpc.postponed:
             self._resume_soon()
         if self.grpc.http2.closed or (self.grpc.http2.draining and not self.grpc.http2.streams):
             self._close()
-        return left
+        return sent
 
     def _resume_soon(self) -> None:
-        """Go on with postponed reads: not at once, since output is written while entries are applied, too."""
+        """Schedule postponed reads; running them now could interleave with applying entries."""
         if not self._resuming:
             self._resuming = True
             self._factory.clock.callLater(0, self._resume)
@@ -203,7 +204,7 @@ class GRPCProtocol(Protocol):
         self.grpc.resume()
 
     def _close(self) -> None:
-        """Hang up once all that is held was sent."""
+        """Close the connection after the queued output is sent."""
         if not self._closing:
             self._closing = True
             if self.grpc.http2.fault is not None:
@@ -221,16 +222,16 @@ class GRPCProtocol(Protocol):
         return not held
 
     def _write_secured(self, data: bytes) -> bool:
-        left: bool = self.transport.write_now(data)
+        sent: bool = self.transport.write_now(data)
         if self._blocked:
             self.grpc.held_bytes = len(data)  # or a little less
-        return left
+        return sent
 
     def _write_through(self, data: bytes) -> bool:
         self.transport.write(data)
         if self._blocked:
             self.grpc.held_bytes = len(data)  # likewise
-        return False  # it leaves in the reactor's next turn
+        return False  # sent in the next reactor iteration
 
     def pauseProducing(self) -> None:
         self._blocked = True
@@ -242,15 +243,15 @@ class GRPCProtocol(Protocol):
         waiting, self._waiting, self._waiting_bytes = self._waiting, [], 0
         if waiting:
             self._write(b"".join(waiting))
-        if self._go_on() and not self._reading:
+        if self._resume_streams() and not self._reading:
             self._resume_reading()
 
-    def _go_on(self) -> bool:
-        """Send what waited for the transport, in the next turn; false if that broke the connection."""
+    def _resume_streams(self) -> bool:
+        """Resume streams that were waiting for the transport; return false if a handler failed."""
         try:
             self.grpc.release()
         except Exception:
-            self._broken("A stream that can send again made a handler fail; its connection is closed")
+            self._broken("handler failed when its stream resumed; closing the connection")
             return False
         return True
 
@@ -272,7 +273,7 @@ class GRPCProtocol(Protocol):
             self.transport.resumeProducing()
 
     def drain(self) -> None:
-        """Tell the client to make no new calls; hang up when those in progress are answered."""
+        """Send GOAWAY, and close the connection when the calls in flight have finished."""
         if self._drain_begun is None:
             self._drain_begun = self._seconds()
             self.grpc.drain()

@@ -1,46 +1,37 @@
-"""
-Limits how often the same fault of another party is logged: once, and again only after a while.
-
-A client that is refused may try again at once, and for days.
-"""
+"""Rate limiting for repeated log messages, such as those caused by a rejected client that keeps retrying."""
 
 from __future__ import annotations
 
 from twisted.internet.interfaces import IReactorTime
 
 QUIET_SECONDS = 600.0
-"""How long the same fault of the same party is not logged again."""
+"""How long repeats of the same error from the same source are suppressed."""
 TOLD_MAX = 1000
-"""The most lines in that time, so that a party with ever new faults cannot fill the log."""
+"""Limit on messages in that period, so that distinct errors cannot flood the log either."""
 
 
 class LogLimiter:
-    """
-    Remembers what was logged.
-
-    Args:
-        clock: Times the entries.
-    """
+    """Suppresses errors that were logged recently."""
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
-        self._told: dict[tuple[str, str], float] = {}  # time by party and fault; oldest first
+        self._logged: dict[tuple[str, str], float] = {}  # time by source and error; oldest first
 
     def is_new(self, who: str, what: str) -> bool:
-        """Whether to log a fault; to be called each time that it happens."""
+        """Record error ``what`` from source ``who``, and return whether to log it."""
         now = self._clock.seconds()
-        oldest = next(iter(self._told), None)
-        while oldest is not None and now - self._told[oldest] >= QUIET_SECONDS:
-            del self._told[oldest]
-            oldest = next(iter(self._told), None)
-        if (who, what) in self._told or len(self._told) >= TOLD_MAX:
+        oldest = next(iter(self._logged), None)
+        while oldest is not None and now - self._logged[oldest] >= QUIET_SECONDS:
+            del self._logged[oldest]
+            oldest = next(iter(self._logged), None)
+        if (who, what) in self._logged or len(self._logged) >= TOLD_MAX:
             return False
-        self._told[who, what] = now
+        self._logged[who, what] = now
         return True
 
     def forget(self, who: str) -> bool:
-        """Forget the faults of a party that does well again; return whether there were any."""
-        found = [key for key in self._told if key[0] == who]
+        """Clear the errors of a source that has recovered; return whether there were any."""
+        found = [key for key in self._logged if key[0] == who]
         for key in found:
-            del self._told[key]
+            del self._logged[key]
         return bool(found)

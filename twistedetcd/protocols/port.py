@@ -34,16 +34,16 @@ from twistedetcd.protocols.timeouts import ROUND_SECONDS, TimeoutScheduler
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.util.log_events import log_event, place_of
 
-SNIFF_SECONDS = 10.0  # how long a client may take to say which protocol it speaks
-TLS_HANDSHAKE = b"\x16"  # the first byte of a client that expects TLS, and of no other
+SNIFF_SECONDS = 10.0  # timeout for the first bytes, which identify the protocol
+TLS_HANDSHAKE = b"\x16"  # the first byte of a TLS ClientHello record
 NOT_TLS = b"HTTP/1.0 400 Bad Request\r\n\r\nThis is an https request to an http port.\n"
-UNREAD_BYTES_MAX = 512 << 20  # responses unread, over all connections: above it each may have
-UNREAD_BYTES_FEW = 1 << 20  # this many
+UNREAD_BYTES_MAX = 512 << 20  # unread response bytes across all connections
+UNREAD_BYTES_FEW = 1 << 20  # the per-connection limit while that total is exceeded
 
 
 @implementer(IHalfCloseableProtocol)
 class ClientPortProtocol(Protocol):
-    """A fresh connection, until its first bytes tell whether it is HTTP/2 or HTTP/1.1."""
+    """Detects HTTP/2 or HTTP/1.1 from a connection's first bytes, then delegates to that protocol."""
 
     transport: Any
 
@@ -52,18 +52,18 @@ class ClientPortProtocol(Protocol):
         self._address: IAddress | None = None
         self._first = b""
         self._inner: IProtocol | None = None
-        self._patience: IDelayedCall | None = None
+        self._sniff_timeout: IDelayedCall | None = None
 
     def connectionMade(self) -> None:
         self._factory.open_connections += 1
         keep_alive(self.transport)
-        self._patience = self._factory.clock.callLater(SNIFF_SECONDS, self.transport.abortConnection)
+        self._sniff_timeout = self._factory.clock.callLater(SNIFF_SECONDS, self.transport.abortConnection)
         self._factory.undecided[self] = None
 
     def dataReceived(self, data: bytes) -> None:
         self._first += data
         if self._first.startswith(PREFACE):
-            self._become(GRPCProtocol(self._factory))
+            self._delegate(GRPCProtocol(self._factory))
         elif self._first.startswith(TLS_HANDSHAKE):
             self.dataReceived = _ignore  # type: ignore[method-assign]
             self.transport.write(NOT_TLS)
@@ -74,9 +74,9 @@ class ClientPortProtocol(Protocol):
                 return
             inner = self._factory.http.buildProtocol(self.transport.getPeer())
             assert inner is not None, "the HTTP factory builds a protocol for every address"
-            self._become(inner)
+            self._delegate(inner)
 
-    def _become(self, inner: IProtocol) -> None:
+    def _delegate(self, inner: IProtocol) -> None:
         self._forget()
         self._inner = inner
         self.dataReceived = inner.dataReceived  # type: ignore[method-assign]
@@ -86,8 +86,8 @@ class ClientPortProtocol(Protocol):
 
     def _forget(self) -> None:
         self._factory.undecided.pop(self, None)
-        if self._patience is not None and self._patience.active():
-            self._patience.cancel()
+        if self._sniff_timeout is not None and self._sniff_timeout.active():
+            self._sniff_timeout.cancel()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._factory.open_connections -= 1
@@ -96,7 +96,7 @@ class ClientPortProtocol(Protocol):
             self._inner.connectionLost(reason)
 
     def readConnectionLost(self) -> None:
-        """Handle a client that sends no more: HTTP/1.1 may still answer, other connections end."""
+        """Pass a client's half-close to HTTP/1.1, which may still respond; close any other connection."""
         inner = IHalfCloseableProtocol(self._inner, None)
         if inner is None:
             self.transport.connectionLost(Failure(ConnectionDone()))
@@ -104,7 +104,7 @@ class ClientPortProtocol(Protocol):
             inner.readConnectionLost()
 
     def writeConnectionLost(self) -> None:
-        """Never called: we close both sides at once."""
+        """Do nothing; the server never half-closes."""
 
 
 def _ignore(data: bytes) -> None:
@@ -113,24 +113,24 @@ def _ignore(data: bytes) -> None:
 
 class ClientPortFactory(Factory):
     """
-    What all connections of one listening port share.
+    The factory of a port that serves gRPC and, optionally, HTTP.
 
     Args:
-        clock: For deadlines.
-        turn: Collects the work of a reactor turn.
+        clock: Schedules deadlines.
+        turn: Batches the work of each reactor iteration.
         methods: The gRPC methods, by path.
-        http: Builds the protocols of HTTP/1.1 connections, a `twisted.web.server.Site` for instance, and one
-            for each request over HTTP/2 that is no gRPC; without it nothing but gRPC is served.
-        message_bytes_max: Largest gRPC request message.
-        max_concurrent_streams: Per connection; announced when given.
-        terms: As for `twistedetcd.protocols.grpc.server.Connection`.
-        connections_max: Of both protocols; further ones are closed at once.
-        keepalive: How long gRPC connections live.
+        http: Serves HTTP/1.1 connections and non-gRPC HTTP/2 requests, for example a
+            `twisted.web.server.Site`.  Without it, only gRPC is served.
+        message_bytes_max: The size limit of a gRPC request message.
+        max_concurrent_streams: The per-connection stream limit to advertise, if any.
+        terms: Parses call metadata; see `twistedetcd.protocols.grpc.server.Connection`.
+        connections_max: The connection limit; further connections are closed immediately.
+        keepalive: The keepalive and lifetime policy for gRPC connections.
         counters: Counts the gRPC calls.
 
     Attributes:
-        open_connections: How many there are.
-        connections_made: How many gRPC connections there have been.
+        open_connections: The number of open connections of either protocol.
+        connections_made: The total number of gRPC connections accepted.
     """
 
     _log = Logger()
@@ -168,13 +168,13 @@ class ClientPortFactory(Factory):
         self.undecided: dict[ClientPortProtocol, None] = {}
         self._check: IDelayedCall | None = None
         self._rounds = TimeoutScheduler(clock.seconds())
-        self._complaints = LogLimiter(clock)
+        self._log_limiter = LogLimiter(clock)
         self._unread_bytes_max = WAITING_BYTES_MAX  # of each connection
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
         full = self.connections_max is not None and self.open_connections >= self.connections_max
         if full and not self._full:
-            self._log.warn("{max} connections are open: others are refused", max=self.connections_max)
+            self._log.warn("{max} connections are open; refusing new ones", max=self.connections_max)
         self._full = full
         return None if full else ClientPortProtocol(self)
 
@@ -204,24 +204,24 @@ class ClientPortFactory(Factory):
         self._rounds.wake(connection)
 
     def wake(self, connection: GRPCProtocol) -> None:
-        """Have a resting connection checked, as something happens on it."""
+        """Resume timeout checks for an idle connection that has become active."""
         connection.grpc.unread_bytes_max = self._unread_bytes_max
         self._rounds.wake(connection)
 
     def connection_lost(self, connection: GRPCProtocol) -> None:
-        """Forget a connection that is over."""
+        """Remove a closed connection."""
         self.connections.pop(connection, None)
         self._rounds.forget(connection)
         self._stop_checking()
 
     def complain_of(self, address: IAddress | None, reason: str) -> None:
-        """Report a client that broke a rule of HTTP/2, once in a while."""
-        if self._complaints.is_new(getattr(address, "host", ""), reason):
+        """Log a client's HTTP/2 protocol violation, with rate limiting."""
+        if self._log_limiter.is_new(getattr(address, "host", ""), reason):
             words = "closed connection on client endpoint"
             log_event(self._log.warn, words, remote_addr=place_of(address), error=reason)
 
     def _stop_checking(self) -> None:
-        """Stop the rounds once the port is closed and no connection is left: until then deadlines count."""
+        """Stop timeout checks if the port is closed and no connections remain."""
         if not self._listening and not self.connections and self._check is not None:
             self._check.cancel()
             self._check = None
@@ -240,7 +240,7 @@ class ClientPortFactory(Factory):
                 self._rounds.rest(connection, due)
 
     def drain(self) -> None:
-        """Let each gRPC connection finish its calls; hang up on those that have said nothing yet."""
+        """Let gRPC connections finish their calls, and close connections whose protocol is still unknown."""
         for connection in list(self.connections):
             connection.drain()
         for fresh in list(self.undecided):

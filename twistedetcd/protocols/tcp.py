@@ -1,4 +1,4 @@
-"""Options of TCP, for those connections that have them: one by a Unix socket has none."""
+"""TCP socket options; the functions ignore Unix sockets."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.internet.interfaces import ITCPTransport, IUNIXTransport
 
-KEEPALIVE_SECONDS = 30  # of silence, and between the probes that follow it
+KEEPALIVE_SECONDS = 30  # idle time before the first probe, and the interval between probes
 
 
 def _is_tcp(transport: Any) -> bool:
@@ -16,13 +16,13 @@ def _is_tcp(transport: Any) -> bool:
 
 
 def send_at_once(transport: Any) -> None:
-    """Have each write leave at once, since it has all that a turn sends."""
+    """Disable Nagle's algorithm, since writes are already batched."""
     if _is_tcp(transport):
         transport.setTcpNoDelay(True)
 
 
 def keep_alive(transport: Any) -> None:
-    """Have a host that is gone noticed after some minutes, not after the system's two hours."""
+    """Enable TCP keepalive so that a dead host is detected in minutes instead of two hours."""
     if not _is_tcp(transport):
         return
     transport.setTcpKeepAlive(True)

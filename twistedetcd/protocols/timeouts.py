@@ -1,9 +1,8 @@
 """
-Decides when each connection is checked, so that one costs nothing before something is due on it.
+Schedules timeout checks without a timer per call, so that idle connections cost nothing.
 
-There is a round every tenth of a second.  While something goes on, such as a frame that does not end or
-answers that the client does not read, a connection is awake: each round checks it.  Else it rests until the
-round in which something is due, or until something happens on it.  No call starts or cancels a timer.
+Checks run in rounds, every 100 ms.  A busy connection, such as one with a partial frame or unread responses,
+is awake and is checked in every round.  Any other connection sleeps until its next deadline or activity.
 """
 
 from __future__ import annotations
@@ -15,18 +14,18 @@ if TYPE_CHECKING:
 
 ROUND_SECONDS = 0.1
 REST_SECONDS_MAX = 1e6
-"""The longest rest, even if nothing is ever due."""
+"""The longest sleep for a connection without a deadline."""
 
 
 class TimeoutScheduler:
     """
-    The connections of one port.  Each is either awake, or resting with those to be woken in the same round.
+    Tracks which of a port's connections need a timeout check in each round.
 
     Args:
-        now: The time, in seconds.
+        now: The current time, in seconds.
 
     Attributes:
-        awake: Those to check in this round.
+        awake: The connections to check in this round.
     """
 
     def __init__(self, now: float) -> None:
@@ -34,10 +33,10 @@ class TimeoutScheduler:
         self._now = now
         self._number = int(now / ROUND_SECONDS)
         self._resting: dict[int, dict[GRPCProtocol, None]] = {}
-        """By the number of the round that wakes them."""
+        """Sleeping connections, by the number of the round that wakes them."""
 
     def begin(self, now: float) -> None:
-        """Begin a round: wake the connections on which something is due."""
+        """Begin a round by waking the connections whose deadline has arrived."""
         last, self._now, self._number = self._number, now, int(now / ROUND_SECONDS)
         due: range | list[int] = range(last + 1, self._number + 1)
         if len(due) > len(self._resting):  # after a long time
@@ -48,12 +47,12 @@ class TimeoutScheduler:
                 self.awake[connection] = None
 
     def wake(self, connection: GRPCProtocol) -> None:
-        """Check a connection from the next round on, as something happened on it."""
+        """Check a connection in every round from now on."""
         self.forget(connection)
         self.awake[connection] = None
 
     def rest(self, connection: GRPCProtocol, until: float) -> None:
-        """Let an awake connection rest until something is due; one that is over by now is ignored."""
+        """Skip a connection's checks until the given time; ignore it if it is not awake."""
         if connection not in self.awake:
             return
         seconds = min(until - self._now, REST_SECONDS_MAX)
@@ -63,7 +62,7 @@ class TimeoutScheduler:
         connection.rests_until = number
 
     def forget(self, connection: GRPCProtocol) -> None:
-        """Forget a connection that is over, or is about to be woken."""
+        """Remove a connection from the schedule."""
         self.awake.pop(connection, None)
         if connection.rests_until is not None:
             resting = self._resting[connection.rests_until]

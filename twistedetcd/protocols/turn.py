@@ -1,8 +1,8 @@
 """
-Does the work that one reactor turn brought once, at its end.
+Batches work and output per reactor iteration, or "turn".
 
-Requests that arrive in a turn are proposed together and their answers written together: one log write, one
-sync, one ``transport.write`` a connection.  A request that comes alone does not wait for the turn to end.
+Requests that arrive in the same turn share one WAL write, one fsync, and one write per connection.  A
+sequential client's request is processed immediately, without waiting for the end of the turn.
 """
 
 from __future__ import annotations
@@ -17,35 +17,33 @@ from twistedetcd.protocols.yielding import GiveWay, keep_on
 
 
 class Flushable(Protocol):
-    """Something that holds output."""
+    """A connection that buffers output."""
 
     def flush(self) -> bool:
-        """Write the output; return whether all of it has left, so that a client that waits may go on."""
+        """Write the buffered output; return whether all of it was sent."""
 
 
 class Reader(Protocol):
-    """A connection that brings calls."""
+    """A connection that receives calls."""
 
     def look(self) -> None:
-        """Take in what the client has sent by now, if anything."""
+        """Poll the socket and process any available input."""
 
 
 LOOKS = 8
-"""How often a lone client's connection is looked at in each turn without sleep; about a microsecond each."""
+"""Socket reads per turn while busy polling; each takes about a microsecond."""
 
 
 class Turn:
     """
-    The end of the current reactor turn.
+    Runs batched work and flushes connections at the end of a reactor iteration.
 
     Args:
-        clock: Calls back in the next turn.
-        polls: After a call that came alone and was answered at once, how many turns to look for the next one
-            without sleeping.  A client that waits for each answer calls again soon, and to be woken takes
-            longer than to answer.  There is no polling while a call waits for other processes: they may need
-            the processor.
-        give_way: Called after a single client was answered, to let it run before work that no client waits
-            for.  (With many clients it makes no difference: some run anyway.)
+        clock: Schedules the flush.
+        polls: Iterations to busy-poll for a sequential client's next call, since waking from sleep takes
+            longer than responding.  There is no polling while a call waits for other processes, which may
+            need the CPU.
+        give_way: Yields the CPU after a response to a single client, before background work.
     """
 
     _log = Logger()
@@ -61,40 +59,35 @@ class Turn:
         self._written: set[Flushable] | None = None
         """The holders flushed since `write_soon`; ``None`` while that is not in force."""
         self._wanted = False  # there is work to do before writing
-        self._gathering = False  # in the middle of reading or flushing: what to do is decided after it
+        self._gathering = False  # a read or flush is in progress, and will schedule what is needed
         self._scheduled = False
-        self._wrote = False  # since a call came alone
-        self._last: Reader | None = None  # the connection that brought the last call
-        self._calls = self._crowd = 0  # handed on since the last flush, and before that since the one before
+        self._wrote = False  # since the last sequential call
+        self._last: Reader | None = None  # the connection that received the last call
+        self._calls = self._previous_calls = 0  # calls in the current batch and in the previous one
 
     def before_writing(self, work: Callable[[], None]) -> None:
-        """Call ``work`` at the end of each turn, before what it made is written.  It must not raise."""
+        """Call ``work`` at the end of each turn, before output is written.  It must not raise."""
         self._work.append(work)
 
     def wake(self) -> None:
-        """Make sure that this turn's end comes, as there is work to do."""
+        """Schedule the registered work for the end of this turn."""
         self._wanted = True
         if not self._gathering:
             self._schedule()
 
     def hurry(self) -> None:
-        """
-        Do work that others wait for, all of which is here.
-
-        It is done at once, unless this turn has an end to come anyway, or the last one served many calls:
-        then many may share the cost again.
-        """
+        """Flush now, or schedule it if a flush is pending or the previous batch had several calls."""
         self._wanted = True
         if self._gathering:
             return
-        if self._scheduled or self._crowd > 1:
+        if self._scheduled or self._previous_calls > 1:
             self._schedule()
         else:
             self.flush()
 
     def write(self, holder: Flushable) -> None:
         """
-        Have ``holder``, which has output, flushed once at the end of the turn.
+        Schedule one flush of ``holder`` for the end of the turn.
 
         After `write_soon` it is flushed when the next holder has output, if that is earlier.
         """
@@ -109,26 +102,26 @@ class Turn:
             self._schedule()
 
     def receiving(self) -> None:
-        """Note that a connection begins to hand on what it read; `received` follows."""
+        """Record that a connection is dispatching input; `received` must follow."""
         self._gathering = True
 
     def received(self, who: Reader, calls: int) -> None:
         """
-        Note that a connection has handed on all that it read.
+        Record that a connection has dispatched its input.
 
-        Flush at once when this brought one call, and the last call before it came from the same connection:
-        then its client waits, and no other call would share the cost.
+        A single call from the same connection as the previous call indicates a sequential client.  Batching
+        would gain nothing, so it is flushed immediately.
 
         Args:
             who: The connection.
-            calls: How many calls it handed on.
+            calls: The number of calls dispatched.
         """
         self._gathering = False
         self._calls += calls
         if calls:
-            alone = calls == 1 and who is self._last and not self._scheduled
+            single = calls == 1 and who is self._last and not self._scheduled
             self._last = who
-            if alone:
+            if single:
                 self._wrote = False
                 self.flush()
                 self._polls_left = self._polls if self._wrote else 0
@@ -140,7 +133,7 @@ class Turn:
             self._schedule()
 
     def forget(self, who: Reader) -> None:
-        """Forget a connection that is gone."""
+        """Stop polling a closed connection."""
         if self._last is who:
             self._last = None
 
@@ -148,7 +141,7 @@ class Turn:
         """Do the work and write the output now."""
         self._gathering = True
         self._wanted = False
-        self._crowd, self._calls = self._calls, 0
+        self._previous_calls, self._calls = self._calls, 0
         for work in self._work:
             work()
         self._write_held()
@@ -158,15 +151,15 @@ class Turn:
             self._schedule()
 
     def write_out(self) -> None:
-        """Write the output now; for work that has answered all clients and has still more to do."""
+        """Write the buffered responses now, before the rest of the turn's work."""
         if not self._holding:
             return
-        alone = len(self._holding) == 1 and not self._written
-        if self._write_held() and alone:
+        single = len(self._holding) == 1 and not self._written
+        if self._write_held() and single:
             self._give_way()
 
     def answered(self, events: bool) -> None:
-        """Write answers: with the events of their changes if there are any, and else now."""
+        """Write responses now or, if ``events`` is true, together with the watch events that follow."""
         if events:
             self.write_soon()
         else:
@@ -176,15 +169,15 @@ class Turn:
         """
         For the rest of the turn, flush a holder as soon as the next one has output.
 
-        For work that makes events for many clients: each goes on while those of the others are made.  Once a
-        holder has output again, this ends, since many small writes cost more than they save.
+        During watch fan-out, this lets early clients proceed while events for the others are encoded.  It
+        stops when a holder has output a second time, since many small writes cost more than they save.
         """
         self._written = set()
         if not self._gathering:
             self._schedule()  # the turn ends there
 
     def _write_held(self) -> bool:
-        """Write the output; return whether the last of it has left."""
+        """Flush all holders; return whether the last one sent all of its output."""
         left = False
         holding, self._holding = self._holding, []
         self._wrote |= bool(holding)
@@ -192,16 +185,12 @@ class Turn:
             try:
                 left = holder.flush()
             except Exception:
-                # Go on: the other holders have answers too, and would not be flushed again.
-                self._log.failure("A connection could not be written to")
+                # Continue, or the other holders would never be flushed.
+                self._log.failure("failed to write to a connection")
         return left
 
     def _poll(self) -> None:
-        """
-        Look for the lone client's next call, which the reactor would take longer to find.
-
-        Something to do in the next turn keeps the reactor from sleeping in this one.
-        """
+        """Poll for the sequential client's next call; the pending timer keeps the reactor from sleeping."""
         self._polling = self._polls_left > 0
         if not self._polling:
             return

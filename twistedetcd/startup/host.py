@@ -27,47 +27,41 @@ from twistedetcd.wal.opening import LogOptions
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Host:
-    """What a member runs on."""
+    """The clocks, storage, threads, randomness and network that a member uses."""
 
     clock: IReactorTime
-    """For timers, deadlines and leases: a monotonic one."""
+    """A monotonic clock for timers, deadlines and leases."""
     wall: Callable[[], float]
-    """The machine's wall clock, in seconds of Unix time, to be compared with those of the other members."""
+    """Returns Unix time in seconds, to detect clock drift between members."""
     files: IFiles
-    """Where log and snapshots are."""
+    """The file system that holds the WAL and snapshots."""
     open_backend: Callable[[str], IBackend]
-    """Opens the engine in an existing directory."""
+    """Opens the backend in an existing directory."""
     log_options: Callable[[str, Callable[[], bool]], LogOptions]
-    """
-    Returns how to keep the log, given an existing directory on its disk, and a function that returns whether
-    the engine writes so much that the disk is busy.
-    """
+    """Returns WAL options, given a directory on its disk and a check for heavy backend writes."""
     run_in_writer: RunInThread
-    """The one thread that writes to the engine."""
+    """Runs a function in the single thread that writes to the backend."""
     run_in_worker: RunInThread
-    """Runs whatever else blocks."""
+    """Runs other blocking work in a thread."""
     draw: Callable[[int], int]
-    """
-    A `random.randrange` that nobody can guess, for election timeouts, ids that no earlier run of the member
-    used, tokens and salts.
-    """
+    """A cryptographically secure `random.randrange`, for election timeouts, IDs, tokens and salts."""
     jitter: Callable[[], float]
-    """A `random.random`, for what should not happen at the same time everywhere."""
+    """A `random.random` that keeps members from acting at the same time."""
     transport: IPeerTransport
     """Carries messages to the other members."""
     failed: Callable[[Failure], None]
-    """Called when the member had to stop by itself."""
+    """Called if the member stops because of an error."""
     joined: JoinInfo | None = None
-    """The member's place in the cluster that it joins; see `twistedetcd.startup.disk.must_join`."""
+    """The member's identity in the cluster that it joins; see `twistedetcd.startup.disk.must_join`."""
     replacement: Callable[[str], Replacement] | None = None
-    """Makes a new engine beside the one in a directory, for a defragmentation."""
+    """Creates a replacement for the backend in a directory, for defragmentation."""
     busy_polls: int = 0
-    """As ``polls`` of `Turn`."""
+    """Reactor iterations spent polling for a sequential client's next request."""
     run_in_hasher: RunInThread = execute
-    """Runs what takes a core for long: the hashes of passwords."""
+    """Runs CPU-intensive password hashing."""
     audit: Log | None = None
-    """Where the audit log goes, if there is one."""
+    """The audit log's output, if enabled."""
     call_links: Sequence[Callable[[EtcdServer, Identity], ICallLink]] = ()
-    """Make further links of the chain around each call; they come before those of ours."""
+    """Factories of additional interceptors, which run before the built-in ones."""
     give_way: GiveWay = keep_on
-    """As ``give_way`` of `Turn`."""
+    """Yields the CPU after a response to a single client."""

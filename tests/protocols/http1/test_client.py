@@ -84,7 +84,7 @@ class PageTests(SynchronousTestCase):
         """An answer that takes too long is not waited for."""
         getting = self.get(b"", stays=True)
         self.clock.advance(PAGE_SECONDS)
-        self.assertEqual("no answer within 10 s", self.refused(getting))
+        self.assertEqual("no response within 10 s", self.refused(getting))
         self.clock.advance(1.0)
         self.assertEqual([], self.network.ends)
 

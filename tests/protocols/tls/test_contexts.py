@@ -500,7 +500,7 @@ class FilesTests(TLSCase):
             self.assertEqual(["CN=server"] * 2, [self._shown(server) for _ in range(2)])
         [line] = [formatEvent(event) for event in logged]
         self.assertRegex(
-            line, "^Changed files of TLS cannot be used, the old ones stay: the key in .* does not belong to"
+            line, "^cannot reload TLS files; keeping the previous ones: the key in .* does not belong to"
         )
         os.replace(new_key, self.server_files[1])
         self.assertEqual("CN=new", self._shown(server))

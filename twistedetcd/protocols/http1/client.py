@@ -1,4 +1,4 @@
-"""Gets pages over HTTP/1.1, up to a limit of length and time."""
+"""An HTTP/1.1 client for GET requests, with size and time limits."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ from zope.interface import implementer
 
 PAGE_BYTES_MAX = 1 << 20
 PAGE_SECONDS = 10.0
-"""How long to wait for a page."""
+"""Timeout for a complete response."""
 
 
-_UNANSWERED = (
+_REQUEST_ERRORS = (
     CancelledError,
     ConnectError,
     ConnectingCancelledError,
@@ -40,25 +40,25 @@ _UNANSWERED = (
 
 
 class Page(NamedTuple):
-    """The answer of a server."""
+    """A successful HTTP response."""
 
     body: bytes
     headers: Mapping[str, str]
-    """The first of each name, in lower case."""
+    """The first value of each header, by lowercase name."""
 
 
 class UnreachedError(Exception):
-    """No server answered, or not with a page; the text says why."""
+    """A request failed, or its response was not a complete one with status 200."""
 
 
-def _why(error: Exception) -> str:
-    reasons: list[Failure] = getattr(error, "reasons", [])  # of several that Twisted tells together
+def _describe(error: Exception) -> str:
+    reasons: list[Failure] = getattr(error, "reasons", [])  # Twisted may wrap several failures
     text = "; ".join(reason.getErrorMessage() for reason in reasons) or str(error)
     return text or type(error).__name__
 
 
-def _too_late(result: object, seconds: float) -> Failure:
-    return Failure(UnreachedError(f"no answer within {seconds:g} s"))
+def _timed_out(result: object, seconds: float) -> Failure:
+    return Failure(UnreachedError(f"no response within {seconds:g} s"))
 
 
 @implementer(IAgentEndpointFactory)
@@ -72,10 +72,10 @@ class _Endpoints:
 
 class HTTPClient:
     """
-    Gets pages.
+    Sends GET requests, each on a new connection.
 
     Args:
-        reactor: For the time limit.
+        reactor: Schedules timeouts.
         endpoint: Returns the endpoint of a URL.
     """
 
@@ -86,21 +86,16 @@ class HTTPClient:
         )
 
     async def get(self, url: str) -> Page:
-        """
-        Get the page at ``url``.
-
-        Raises:
-            UnreachedError: There was no answer in time, or not a page of bounded length.
-        """
+        """Fetch ``url``; raise `UnreachedError` on failure, timeout or an oversized response."""
         getting: Deferred[Page] = Deferred.fromCoroutine(self._get(url))
-        return await getting.addTimeout(PAGE_SECONDS, self._reactor, _too_late)
+        return await getting.addTimeout(PAGE_SECONDS, self._reactor, _timed_out)
 
     async def _get(self, url: str) -> Page:
         try:
             response: IResponse = await self._agent.request(b"GET", url.encode())
-        except _UNANSWERED as error:
-            raise UnreachedError(_why(error)) from error
-        body: Deferred[bytes] = Deferred(lambda _: reader.hang_up())
+        except _REQUEST_ERRORS as error:
+            raise UnreachedError(_describe(error)) from error
+        body: Deferred[bytes] = Deferred(lambda _: reader.close())
         reader = _Body(body)
         response.deliverBody(reader)
         data = await body
@@ -124,11 +119,11 @@ class _Body(Protocol):
         self._data += data
         if len(self._data) > PAGE_BYTES_MAX and self._done is not None:
             done = self._done
-            self.hang_up()
-            done.errback(UnreachedError(f"a page of more than {PAGE_BYTES_MAX} bytes"))
+            self.close()
+            done.errback(UnreachedError(f"response has more than {PAGE_BYTES_MAX} bytes"))
 
-    def hang_up(self) -> None:
-        """Take nothing more: a server may go on for ever."""
+    def close(self) -> None:
+        """Close the connection, since the response might never end."""
         self._done = None
         self.transport.loseConnection()
 
@@ -138,6 +133,6 @@ class _Body(Protocol):
         if reason.check(ResponseDone, PotentialDataLoss):
             self._done.callback(bytes(self._data))
         elif reason.check(ConnectionDone):
-            self._done.errback(UnreachedError("the answer breaks off"))
+            self._done.errback(UnreachedError("response is truncated"))
         else:
             self._done.errback(UnreachedError(reason.getErrorMessage()))

@@ -1,8 +1,8 @@
 """
-Requests whose head has come before are answered without reading it again.
+A fast path that skips parsing for request headers that have been seen before.
 
-Programs that call an API send the same lines with each call, but for the length of the body.  `twisted.web`
-takes several times as long to read them as such a call takes itself.
+API clients send the same headers with each call, apart from the content length.  Parsing them in
+`twisted.web` takes several times as long as the call itself.
 """
 
 from __future__ import annotations
@@ -16,35 +16,35 @@ from twisted.web.http import RESPONSES, datetimeToString
 
 END = b"\r\n\r\n"
 HEADS_MAX = 1000
-"""How many heads a site remembers; then it begins anew."""
+"""The number of entries at which the cache is cleared."""
 WHOLE_BYTES_MAX = 64 * 1024
-"""The longest body of a request that is answered this way."""
+"""The largest request body that the fast path handles."""
 
 Serve: TypeAlias = Callable[[Any, bytes], None]
-"""Answers a request, in the shape of one of `twisted.web`; the second argument is its body."""
+"""Handles a request, given an object that resembles a `twisted.web` request, and the body."""
 
 
 class Repeat(NamedTuple):
-    """What follows from a head."""
+    """The cached result of parsing and routing a block of request headers."""
 
     body_bytes: int
     fields: bytes
-    """The part of the answer's head that belongs to it."""
+    """The encoded response headers that are the same for every such request."""
     serve: Serve
 
 
 class HeaderCache:
-    """The heads that a site has read, each with whether it came over TLS."""
+    """A site's parsed request headers, keyed by their bytes and by whether TLS was used."""
 
     def __init__(self) -> None:
         self._known: dict[tuple[bytes, bool], Repeat] = {}
 
     def find(self, head: bytes, is_secure: bool) -> Repeat | None:
-        """What follows from a head, if it is known."""
+        """Return the cached entry for these request headers, if any."""
         return self._known.get((head, is_secure))
 
     def add(self, head: bytes, is_secure: bool, repeat: Repeat) -> None:
-        """Remember a head."""
+        """Cache an entry for these request headers."""
         if len(self._known) >= HEADS_MAX:
             self._known.clear()
         self._known[head, is_secure] = repeat
@@ -59,15 +59,15 @@ class Connection(Protocol):
 
 class Repeated:
     """
-    A request with a known head, in the shape of one of `twisted.web`, as far as an API needs it.
+    A request with cached headers.  It implements the part of `twisted.web`'s request that an API needs.
 
     Args:
-        repeat: What follows from its head.
-        connection: Its connection.
+        repeat: The cache entry.
+        connection: Sends the response.
 
     Attributes:
-        received: Whether its body is complete.
-        rest: What came after it.
+        received: Whether the body is complete.
+        rest: Input that followed the request.
     """
 
     def __init__(self, repeat: Repeat, connection: Connection) -> None:
@@ -81,7 +81,7 @@ class Repeated:
         self.rest = b""
 
     def data_received(self, data: bytes) -> None:
-        """Take the next bytes, and serve the request once all of it is there."""
+        """Buffer input, and dispatch the request once its body is complete."""
         self.rest = rest = self.rest + data if self.rest else data
         length = self._repeat.body_bytes
         if not self.received and len(rest) >= length:
@@ -90,7 +90,7 @@ class Repeated:
             self._repeat.serve(self, rest[:length])
 
     def notifyFinish(self) -> Deferred[None]:
-        """Fails when the connection is lost before the answer."""
+        """Return a Deferred that fails if the connection is lost before the response is sent."""
         self._ended = Deferred()
         return self._ended
 
@@ -99,15 +99,15 @@ class Repeated:
         self._status = status
 
     def setHeader(self, name: bytes, value: bytes) -> None:
-        """Set a field of the answer, once."""
+        """Add a response header; an earlier value is not replaced."""
         self._fields += b"%b: %b\r\n" % (name, value)
 
     def write(self, body: bytes) -> None:
-        """Add to the answer."""
+        """Append to the response body."""
         self._body += body
 
     def finish(self) -> None:
-        """Send the answer."""
+        """Send the response."""
         self._ended = None
         reason = RESPONSES.get(self._status, b"Unknown Status")
         head = b"HTTP/1.1 %d %b\r\nDate: %b\r\n%b\r\n" % (
@@ -121,7 +121,7 @@ class Repeated:
         self._connection.answered(head + body, rest)
 
     def lost(self, reason: Failure) -> None:
-        """Tell that the connection is lost."""
+        """Notify the handler that the connection was lost."""
         ended, self._ended = self._ended, None
         if ended is not None:
             ended.errback(reason)

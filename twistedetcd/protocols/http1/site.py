@@ -36,7 +36,7 @@ from twistedetcd.protocols.writing import has_room, write_now
 BODY_BYTES_MAX = 64 * 1024  # for requests whose body is ignored; a larger one closes the connection
 BODIES_BYTES_MAX = 256 * 1024 * 1024
 """Limit on the total size of incomplete bodies; a request that would exceed it is rejected."""
-_OF_ONE_ANSWER = {b"Date", b"Content-Type", b"Content-Length"}
+_PER_RESPONSE_HEADERS = {b"Date", b"Content-Type", b"Content-Length"}
 BACKLOG_BYTES_MAX = 64 * 1024
 """Pipelined input that may wait behind a request in flight before the connection stops reading."""
 SHARE_BYTES = 4096
@@ -94,7 +94,7 @@ class Request(SiteRequest):
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
-        self._coming = bytearray()  # not yet delivered to the receiver
+        self._undelivered = bytearray()  # not yet delivered to the receiver
 
     def gotLength(self, length: int | None) -> None:
         self.content = BytesIO()
@@ -117,8 +117,8 @@ class Request(SiteRequest):
         """Deliver the body to ``receiver``: a single message at once, a stream of messages in slices."""
         self._receiver = receiver
         if self.received and self._many_messages:
-            self._coming += self.content.read()
-            self._hand_on(receiver)
+            self._undelivered += self.content.read()
+            self._deliver_slice(receiver)
         elif self.received:
             receiver.data_received(self.content.read())
             receiver.half_closed()
@@ -132,7 +132,7 @@ class Request(SiteRequest):
                 b"%b: %b\r\n" % (name, value)
                 for name, values in headers
                 for value in values
-                if name not in _OF_ONE_ANSWER
+                if name not in _PER_RESPONSE_HEADERS
             ]
             self.channel.remember(Repeat(self.body_bytes, b"".join(fields), serve))
 
@@ -143,9 +143,9 @@ class Request(SiteRequest):
         if self.is_call and self.channel.site.held + len(data) > BODIES_BYTES_MAX:
             self._refuse()
         elif self._receiver is not None:
-            self._coming += data
+            self._undelivered += data
             if self._next is None:
-                self._hand_on(self._receiver)
+                self._deliver_slice(self._receiver)
             else:
                 self._hold(self._held_bytes + len(data))
         elif self.body_bytes > self._bytes_max:
@@ -154,24 +154,24 @@ class Request(SiteRequest):
             self._hold(self.body_bytes)
             self.content.write(data)
 
-    def _hand_on(self, receiver: BodyReceiver) -> None:
+    def _deliver_slice(self, receiver: BodyReceiver) -> None:
         """Deliver one slice of the body and schedule the next, so that other connections are not starved."""
         self._next = None
-        share = bytes(self._coming[:SHARE_BYTES])
-        del self._coming[:SHARE_BYTES]
+        share = bytes(self._undelivered[:SHARE_BYTES])
+        del self._undelivered[:SHARE_BYTES]
         try:
             held = receiver.data_received(share)
             if self.finished:
                 return
-            self._hold(held + len(self._coming))
-            if self._coming:
-                self._next = self.channel.site.clock.callLater(0, self._hand_on, receiver)
+            self._hold(held + len(self._undelivered))
+            if self._undelivered:
+                self._next = self.channel.site.clock.callLater(0, self._deliver_slice, receiver)
             elif self.received:
                 receiver.half_closed()
         except BaseException:
             self.channel.loseConnection()
             raise
-        self._read_or_not()
+        self._update_reading()
 
     def requestReceived(self, command: bytes, path: bytes, version: bytes) -> None:
         if self._refused:
@@ -186,17 +186,17 @@ class Request(SiteRequest):
         super().requestReceived(command, _origin_form(path), version)
 
     def finish(self) -> None:
-        self._let_go()
+        self._discard_body()
         super().finish()
 
     def connectionLost(self, reason: Failure) -> None:
-        self._let_go()
+        self._discard_body()
         super().connectionLost(reason)
 
-    def _let_go(self) -> None:
+    def _discard_body(self) -> None:
         """Discard the buffered body."""
         self._hold(0)
-        self._coming.clear()
+        self._undelivered.clear()
         if self._next is not None:
             self._next.cancel()
             self._next = None
@@ -210,19 +210,19 @@ class Request(SiteRequest):
     def pauseProducing(self) -> None:
         """Stop reading the body; data that was already read is still delivered."""
         self._held_back = self.streams and not self.received
-        self._read_or_not()
+        self._update_reading()
 
     def resumeProducing(self) -> None:
         """Resume reading the body."""
         self._held_back = False
-        self._read_or_not()
+        self._update_reading()
 
     @property
     def paused(self) -> bool:
         """Whether reading the body is paused."""
         return self._held_back or self._next is not None
 
-    def _read_or_not(self) -> None:
+    def _update_reading(self) -> None:
         if self.paused != self._stopped and not self.finished and self.channel is not None:
             self._stopped = self.paused
             self.channel.read_or_not()
@@ -250,7 +250,7 @@ def _origin_form(target: bytes) -> bytes:
     return b"/" + target.split(b"/", 3)[3] if target.count(b"/") > 2 else b"/"
 
 
-def _with_returns(data: bytes) -> bytes:
+def _with_crlf(data: bytes) -> bytes:
     """Convert complete request headers from LF line endings, as shell scripts send them, to CRLF."""
     head, is_whole, body = data.partition(b"\n\n")
     return head.replace(b"\n", b"\r\n") + END + body if is_whole and b"\r" not in head else data
@@ -306,7 +306,7 @@ class Channel(HTTPChannel):
 
     def _parse(self, data: bytes) -> None:
         if self._repeated is None and not self._given_bytes:
-            data = _with_returns(data)
+            data = _with_crlf(data)
             end = data.find(END) + len(END)
             self._head = data[:end] if end >= len(END) else b""
             repeat = self.site.repeats.find(self._head, self._is_secure)

@@ -1,4 +1,4 @@
-"""WebSockets (RFC 6455) in a site of `twisted.web`."""
+"""WebSocket (RFC 6455) support for a `twisted.web` site."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from wsproto.utilities import RemoteProtocolError
 
 
 def asks_for_websocket(request: Any) -> bool:
-    """Whether a request of `twisted.web` would have its connection become a WebSocket."""
+    """Return whether a request asks for a WebSocket upgrade."""
     return _has(request, b"Connection", b"upgrade") and _has(request, b"Upgrade", b"websocket")
 
 
@@ -25,25 +25,25 @@ def _has(request: Any, name: bytes, token: bytes) -> bool:
 
 
 class HandshakeError(Exception):
-    """What a client sent to begin a WebSocket is no such thing; the text says why."""
+    """A client's WebSocket handshake is invalid."""
 
 
 class WebSocket:
     """
-    A request that became a WebSocket, in the shape of one that did not.
+    Adapts a WebSocket to the interface of a streaming HTTP request.
 
-    Each message of the client is a line of the body, and each `write` is a message to the client.  There is
-    no place for a status and headers of the answer, so those are not sent.
+    Each incoming message is one line of the request body, and each `write` sends one message.  The response
+    status and headers are discarded.
 
     Args:
-        request: The request, of a `twistedetcd.protocols.http1.site.BoundedSite`.
-        subprotocols: Those that the client may have; others are not agreed to.
+        request: The upgrade request, from a `twistedetcd.protocols.http1.site.BoundedSite`.
+        subprotocols: The subprotocols that the server accepts.
 
     Attributes:
-        requestHeaders: Whatever the application makes of the handshake; empty until then.
+        requestHeaders: Initially empty; the application fills it in from the handshake.
 
     Raises:
-        HandshakeError: The request has no proper handshake; it still waits for an answer.
+        HandshakeError: The handshake is invalid; the caller must still respond to the request.
     """
 
     method = b"POST"
@@ -66,7 +66,7 @@ class WebSocket:
     def _shake_hands(self, subprotocols: tuple[str, ...]) -> Connection:
         request = self._request
         if request.method != b"GET":
-            raise HandshakeError("a WebSocket begins with GET")
+            raise HandshakeError("a WebSocket handshake must use GET")
         headers = [
             (name, value) for name, values in request.requestHeaders.getAllRawHeaders() for value in values
         ]
@@ -77,20 +77,18 @@ class WebSocket:
             raise HandshakeError(str(error)) from error
         [asked] = cast("list[Request]", list(handshake.events()))
         chosen = next((name for name in asked.subprotocols if name in subprotocols), None)
-        request.startedWriting = 1  # the head of the answer is not the request's to write
+        request.startedWriting = 1  # wsproto generates the response headers
         request.write(handshake.send(AcceptConnection(subprotocol=chosen)))
         assert handshake.connection is not None, "it was accepted"
         return handshake.connection
 
-    # The body.
-
     def deliver_body(self, receiver: Any) -> None:
-        """As `twistedetcd.protocols.http1.site.Request.deliver_body`."""
+        """Deliver incoming messages to ``receiver``, one per line."""
         self._receiver = receiver
         self._request.deliver_body(self)
 
     def data_received(self, data: bytes) -> int:
-        """Take bytes of the connection; returns how many are kept of an incomplete document."""
+        """Decode WebSocket frames; return how many bytes the receiver still buffers."""
         if self._connection.state is not ConnectionState.OPEN:
             return 0
         self._connection.receive_data(data)
@@ -100,23 +98,21 @@ class WebSocket:
                 self._held = self._receiver.data_received(piece + b"\n" if event.message_finished else piece)
             elif isinstance(event, Ping):
                 self._request.write(self._connection.send(event.response()))
-            elif isinstance(event, CloseConnection):  # by the client, or since it broke a rule
+            elif isinstance(event, CloseConnection):  # a close frame or a protocol violation
                 self._request.write(self._connection.send(event.response()))
-                self._request.channel.loseConnection()  # the application hears of it as of any lost one
+                self._request.channel.loseConnection()  # notifyFinish informs the application
             if self._connection.state is not ConnectionState.OPEN:
                 return 0
         return self._held
 
     def half_closed(self) -> None:
-        """Never: the body ends with the connection."""
-
-    # The answer.
+        """Do nothing; the body ends only with the connection."""
 
     def setResponseCode(self, code: int) -> None:
-        """Do nothing: there is no place for it."""
+        """Ignore the status, which a WebSocket cannot carry."""
 
     def setHeader(self, name: bytes, value: bytes) -> None:
-        """Do nothing, likewise."""
+        """Ignore the header, which a WebSocket cannot carry."""
 
     def write(self, line: bytes) -> None:
         """Send a message."""
@@ -124,7 +120,7 @@ class WebSocket:
             self._request.write(self._connection.send(TextMessage(line.rstrip(b"\n").decode())))
 
     def finish(self) -> None:
-        """End the answer, and with it the connection."""
+        """Send a close frame and close the connection."""
         if self._connection.state is ConnectionState.OPEN:
             self._request.write(self._connection.send(CloseConnection(CloseReason.NORMAL_CLOSURE)))
         self._request.finish()

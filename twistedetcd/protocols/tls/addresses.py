@@ -1,9 +1,8 @@
 """
-Whether a certificate is for the address that its owner dials from, as etcd asks of its members.
+Checks that a peer's certificate matches its source address, as etcd does.
 
-That an address is listed is enough. Otherwise it must belong to one of the listed DNS names: they are
-compared with the names that the address has, and looked up themselves. A certificate that lists nothing may
-come from anywhere.
+The address must be among the subject alternative names, or match a listed DNS name by reverse or forward
+lookup.  A certificate that lists no hosts matches any address.
 """
 
 from __future__ import annotations
@@ -21,22 +20,17 @@ from twistedetcd.protocols.tls.certificates import NAME_MAX, hosts_of, mismatch
 
 
 class Names(Protocol):
-    """Looks up hosts; either method raises `OSError` if it cannot tell."""
+    """A host resolver; both methods raise `OSError` if the lookup fails."""
 
     def names_of(self, address: str) -> Awaitable[Sequence[str]]:
-        """Return the names that an address has."""
+        """Resolve an IP address to hostnames."""
 
     def addresses_of(self, name: str) -> Awaitable[Sequence[str]]:
-        """Return the addresses that a name has."""
+        """Resolve a hostname to IP addresses."""
 
 
 class SystemNames:
-    """
-    Asks what the system asks, ``/etc/hosts`` and name servers above all, in threads.
-
-    Args:
-        reactor: Has the threads.
-    """
+    """Runs the system resolver, which honours ``/etc/hosts``, in the reactor's thread pool."""
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
@@ -64,15 +58,12 @@ def _addresses_of(name: str) -> list[str]:
 
 async def address_problem(certificate: x509.Certificate, host: str, names: Names) -> str:
     """
-    Say, in etcd's words, why a certificate is not for an address.
+    Return etcd's error message if a certificate does not match an address, or else an empty string.
 
     Args:
-        certificate: The other side's.
-        host: The IP address that it dialed from.
-        names: Looks up hosts, if the certificate lists DNS names and not the address.
-
-    Returns:
-        The reason; empty if there is none.
+        certificate: The peer's certificate.
+        host: The peer's IP address.
+        names: The resolver, used if the certificate lists DNS names but not the address.
     """
     try:
         listed, addresses = hosts_of(certificate)
@@ -97,18 +88,18 @@ async def address_problem(certificate: x509.Certificate, host: str, names: Names
         try:
             if address in map(_plain, await names.addresses_of(name)):
                 return ""
-        except (OSError, UnicodeError) as error:  # the latter for what can be no name
+        except (OSError, UnicodeError) as error:  # UnicodeError: an invalid hostname
             failure = f" ({error})"
     shown = " ".join(map(json.dumps, listed))
     return f'tls: "{address}" does not match any of DNSNames [{shown[:NAME_MAX]}]{failure}'
 
 
 def _covers(pattern: str, name: str) -> bool:
-    """Whether a name is the listed one; a star stands for one label or more here."""
+    """Return whether a name matches a pattern, in which ``*`` matches one or more labels."""
     return name.endswith(pattern[1:]) if pattern.startswith("*.") else name == pattern
 
 
 def _plain(host: str) -> IPv4Address | IPv6Address:
-    """An address without its zone, and one of IPv4 as such also where a socket of IPv6 has accepted it."""
+    """Parse an address, dropping its zone and unwrapping an IPv4-mapped IPv6 address."""
     address = ip_address(host.partition("%")[0])
     return getattr(address, "ipv4_mapped", None) or address

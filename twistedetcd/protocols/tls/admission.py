@@ -1,9 +1,7 @@
 """
-Asks about a certificate once its handshake is over, which may take time; until then nothing gets through.
+Asynchronous certificate checks after the handshake; no data is delivered until they finish.
 
-What can be judged at once is better refused in the handshake, by `twistedetcd.protocols.tls.verification`:
-there the
-other side is told.
+Synchronous checks belong in `twistedetcd.protocols.tls.verification`, where a rejected peer gets an alert.
 """
 
 from __future__ import annotations
@@ -24,19 +22,19 @@ from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.util.log_events import place
 
 Ask = Callable[[x509.Certificate, str], Awaitable[str]]
-"""Returns why the owner of a certificate may not connect from an address; an empty text if it may."""
+"""Returns the reason to reject a certificate from an address, or an empty string to accept it."""
 
 
 class AdmittingFactory(WrappingFactory):
     """
-    Stands between TLS and the protocols of another factory.
+    Checks peer certificates between the TLS layer and a wrapped factory.
 
     Args:
-        wrapped: The other factory.
-        ask: Is asked about each certificate; a connection without one is let through.
-        told: Called with the address and the reason if it may not connect, unless the same was told lately.
-        clock: Times that.
-        is_strict: Whether such a connection is closed, and not only told of.
+        wrapped: The application's factory.
+        ask: Checks each certificate; a connection without one is accepted.
+        told: Called with the address and reason when a check fails, with rate limiting.
+        clock: Times the rate limit.
+        is_strict: Whether a failed check also closes the connection.
     """
 
     noisy = False
@@ -53,8 +51,8 @@ class AdmittingFactory(WrappingFactory):
         self.protocol = _Admitted
         self.ask = ask
         self.is_strict = is_strict
-        self._told = told
-        self._complaints = LogLimiter(clock)
+        self._report = told
+        self._log_limiter = LogLimiter(clock)
 
     def buildProtocol(self, addr: IAddress | None) -> ProtocolWrapper | None:  # type: ignore[override]
         protocol = super().buildProtocol(addr)
@@ -62,14 +60,14 @@ class AdmittingFactory(WrappingFactory):
         return None if protocol.wrappedProtocol is None else protocol
 
     def tell(self, address: Any, reason: str) -> None:
-        """Report a connection that should not be."""
-        if self._complaints.is_new(address.host, reason):
-            self._told(place(address.host, address.port), reason)
+        """Report a failed check, with rate limiting."""
+        if self._log_limiter.is_new(address.host, reason):
+            self._report(place(address.host, address.port), reason)
 
 
 @implementer(IHandshakeListener)
 class _Admitted(ProtocolWrapper):
-    """One connection; while the question is open nothing is read from it, and what came already is held."""
+    """A connection that pauses reading and buffers input while its certificate is checked."""
 
     _log = Logger()
     factory: AdmittingFactory
@@ -77,12 +75,12 @@ class _Admitted(ProtocolWrapper):
     _held: list[bytes] | None = None
 
     def handshakeCompleted(self) -> None:
-        shown = self.transport.getPeerCertificate()
-        if shown is None:
+        certificate = self.transport.getPeerCertificate()
+        if certificate is None:
             return
         self._held = []
         self.transport.pauseProducing()
-        asking = Deferred.fromCoroutine(self._ask(shown.to_cryptography(), self.transport.getPeer()))
+        asking = Deferred.fromCoroutine(self._ask(certificate.to_cryptography(), self.transport.getPeer()))
         asking.addErrback(self._failed)
 
     async def _ask(self, certificate: x509.Certificate, address: Any) -> None:
@@ -91,14 +89,14 @@ class _Admitted(ProtocolWrapper):
             return  # it was lost meanwhile
         if problem:
             self.factory.tell(address, problem)
-        self._answered(not problem or not self.factory.is_strict)
+        self._checked(not problem or not self.factory.is_strict)
 
     def _failed(self, failure: Failure) -> None:
-        self._log.failure("Whether a connection may be let through cannot be told; it is closed", failure)
+        self._log.failure("certificate check failed unexpectedly; closing the connection", failure)
         if self._held is not None:
-            self._answered(False)
+            self._checked(False)
 
-    def _answered(self, is_admitted: bool) -> None:
+    def _checked(self, is_admitted: bool) -> None:
         held, self._held = self._held, None
         self.transport.resumeProducing()
         if not is_admitted:
@@ -119,4 +117,4 @@ class _Admitted(ProtocolWrapper):
 
 
 def _drop(data: bytes) -> None:
-    """Ignore what comes from somebody who is refused."""
+    """Discard input from a rejected peer."""

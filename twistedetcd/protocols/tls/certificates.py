@@ -1,4 +1,4 @@
-"""Reads certificates, keys and revocation lists from files, and tells whom a certificate is for."""
+"""Loading of certificates, keys and revocation lists, and hostname matching."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509.oid import NameOID
 
-NAME_MAX = 200  # letters of a name in a message: the other side may choose a long one
+NAME_MAX = 200  # characters of a peer-supplied name to include in a message
 
 _BEGIN_LIST = b"-----BEGIN X509 CRL-----"
 
@@ -24,37 +24,25 @@ Key: TypeAlias = RSAPrivateKey | EllipticCurvePrivateKey | Ed25519PrivateKey | E
 
 
 class TLSFileError(Exception):
-    """A file cannot be used for TLS; the text is one sentence that names it."""
+    """A TLS file is unusable; the message names the file."""
 
 
 def read_certificates(path: str) -> list[x509.Certificate]:
-    """
-    The certificates of a PEM file, at least one.
-
-    Raises:
-        TLSFileError: There is none, or one is damaged.
-    """
+    """Load a PEM file's certificates; raise `TLSFileError` if there are none or one is malformed."""
     return _read(path, "certificate", x509.load_pem_x509_certificates)
 
 
 def read_key(path: str) -> Key:
-    """
-    The private key of a PEM file, which must not need a password.
-
-    Raises:
-        TLSFileError: There is none, or it cannot be used.
-    """
+    """Load a PEM private key; raise `TLSFileError` if it is missing, encrypted or unsupported."""
     return _read(path, "private key", _key)
 
 
 def read_revoked(path: str) -> frozenset[int]:
     """
-    The serial numbers in a revocation list, PEM or DER; its signature is not checked.
-
-    A PEM file may hold several lists, among whatever else; each counts.
+    Return the revoked serial numbers of all CRLs in a PEM or DER file, without checking signatures.
 
     Raises:
-        TLSFileError: It is not a revocation list.
+        TLSFileError: The file contains no valid CRL.
     """
     return _read(path, "revocation list", _revoked)
 
@@ -63,7 +51,7 @@ def _read(path: str, what: str, parse: Callable[[bytes], _T]) -> _T:
     try:
         with open(path, "rb") as file:
             data = file.read()
-    except (OSError, ValueError) as error:  # the latter for what can be no path
+    except (OSError, ValueError) as error:  # ValueError: an invalid path
         raise TLSFileError(f"cannot read {path}: {getattr(error, 'strerror', None) or error}") from error
     try:
         return parse(data)
@@ -75,7 +63,7 @@ def _read(path: str, what: str, parse: Callable[[bytes], _T]) -> _T:
 def _key(data: bytes) -> Key:
     key = load_pem_private_key(data, password=None)
     if not isinstance(key, Key):
-        raise ValueError("of such a key there are no certificates")
+        raise ValueError("unsupported key type; use RSA, ECDSA, Ed25519 or Ed448")
     return key
 
 
@@ -83,7 +71,7 @@ def _revoked(data: bytes) -> frozenset[int]:
     if b"-----BEGIN " in data:
         _, *found = data.split(_BEGIN_LIST)
         if not found:
-            raise ValueError("there is none in it")
+            raise ValueError("no X509 CRL block found")
         lists = [x509.load_pem_x509_crl(_BEGIN_LIST + rest) for rest in found]
     else:
         lists = [x509.load_der_x509_crl(data)]
@@ -91,23 +79,18 @@ def _revoked(data: bytes) -> frozenset[int]:
 
 
 def common_name(certificate: x509.Certificate) -> str:
-    """The last common name in its subject; empty if it has none."""
+    """Return the last common name in the certificate's subject, or an empty string."""
     names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     return str(names[-1].value) if names else ""
 
 
 def name_of(certificate: x509.Certificate) -> str:
-    """What to call it in a message: its subject, fit for a log, or else its serial number."""
+    """Return the certificate's subject, or else its serial number, sanitized for logging."""
     return printable(certificate.subject.rfc4514_string() or f"serial number {certificate.serial_number:x}")
 
 
 def hosts_of(certificate: x509.Certificate) -> tuple[list[str], list[IPv4Address | IPv6Address]]:
-    """
-    The DNS names and the IP addresses that it is for.
-
-    Raises:
-        ValueError: That part of it is damaged.
-    """
+    """Return the DNS and IP subject alternative names; raise `ValueError` if they are malformed."""
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
@@ -124,17 +107,16 @@ def hosts_of(certificate: x509.Certificate) -> tuple[list[str], list[IPv4Address
 
 def is_for(certificate: x509.Certificate, host: str) -> bool:
     """
-    Whether a certificate is for a host, by its alternative names alone.
+    Return whether a certificate's subject alternative names match a host.
 
-    The rules are those of Go's ``VerifyHostname``: an address must be listed; of a name, a ``*`` may stand
-    for the whole first label; upper and lower case are one.
+    As in Go's ``VerifyHostname``, names are case-insensitive and ``*`` matches only the whole first label.
 
     Args:
-        certificate: Any.
-        host: A name, or an IP address, which may stand in brackets.
+        certificate: The certificate to check.
+        host: A hostname, or an IP address with optional brackets.
 
     Raises:
-        ValueError: The alternative names are damaged.
+        ValueError: The alternative names are malformed.
     """
     names, addresses = hosts_of(certificate)
     try:
@@ -149,12 +131,7 @@ def _covers(pattern: list[str], labels: list[str]) -> bool:
 
 
 def mismatch(certificate: x509.Certificate, host: str) -> str:
-    """
-    Say, in Go's words, that a certificate is not for a host.
-
-    Raises:
-        ValueError: The alternative names are damaged.
-    """
+    """Return Go's message for a hostname mismatch; raise `ValueError` if the names are malformed."""
     names, addresses = hosts_of(certificate)
     try:
         ip_address(host)
@@ -167,5 +144,5 @@ def mismatch(certificate: x509.Certificate, host: str) -> str:
 
 
 def printable(text: str) -> str:
-    """Make what the other side may have chosen fit for a message."""
+    """Truncate untrusted text and replace its unprintable characters."""
     return "".join(letter if letter.isprintable() else "?" for letter in text[:NAME_MAX])

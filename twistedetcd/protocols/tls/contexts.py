@@ -1,10 +1,10 @@
 """
-TLS for either side of a connection, with files that may change while it is in use.
+Server and client TLS contexts that reload their files.
 
-Each new connection checks whether one of its files has changed, so a certificate is renewed by replacing it.
-Files that do not fit together, such as ones half replaced, leave in use what was read before.
+Each new connection checks whether the files have changed, so a certificate is renewed by replacing it.  If
+the new files are unusable, for example halfway through a replacement, the previous context stays in use.
 
-If the other side's certificate is not accepted, the handshake itself fails, and `refusal` has the reason.
+A rejected peer certificate fails the handshake, and `refusal` returns the reason.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from twistedetcd.protocols.tls.verification import Handshaking, Rules, in_words,
 __all__ = ["VERSIONS", "ClientTLS", "ServerTLS", "TLSFileError", "TLSOptions", "refusal"]
 
 VERSIONS = {"TLS1.2": SSL.TLS1_2_VERSION, "TLS1.3": SSL.TLS1_3_VERSION}
-"""The versions of TLS there are, ascending."""
+"""The supported TLS versions, in ascending order."""
 
 _NO_AUTO_CHAIN = 0x8  # SSL_MODE_NO_AUTO_CHAIN: send the certificates in the file, not also trusted ones
 
@@ -37,24 +37,23 @@ _NO_AUTO_CHAIN = 0x8  # SSL_MODE_NO_AUTO_CHAIN: send the certificates in the fil
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TLSOptions:
     """
-    How one role speaks TLS, both where it listens and where it dials; paths are of PEM files, or empty.
+    TLS settings for incoming and outgoing connections.  Paths name PEM files, or are empty.
 
     Attributes:
-        cert_file: Shown when listening, and when dialing unless there is ``client_cert_file``.
-        key_file: Its key.
-        client_cert_file: Shown when dialing.
-        client_key_file: Its key.
-        trusted_ca_file: Authorities, one of which must have signed the other side's certificate; the system's
-            roots if empty.
-        client_cert_auth: When listening, demand a certificate; so does ``trusted_ca_file`` alone.
-        allowed_cns: If any, the other side's certificate must have one of these common names.
-        allowed_hostnames: If any, it must be for one of these hosts.
-        crl_file: When listening, one or more lists of serial numbers that are refused; may be DER as well.
-        min_version: The oldest of `VERSIONS` that is spoken; empty for TLS1.2.
-        max_version: The newest; empty for the newest there is.
-        cipher_suites: OpenSSL's names of what may be used with TLS 1.2; empty for its own choice.
-        skip_verify: When dialing, accept any certificate.
-        protocols: For ALPN, in order of preference.
+        cert_file: The server certificate; also the client certificate if ``client_cert_file`` is empty.
+        key_file: The private key for ``cert_file``.
+        client_cert_file: The certificate for outgoing connections.
+        client_key_file: The private key for ``client_cert_file``.
+        trusted_ca_file: The CAs that verify the peer's certificate; the system's roots if empty.
+        client_cert_auth: Require a client certificate.  Setting ``trusted_ca_file`` implies this.
+        allowed_cns: If set, the peer's certificate must have one of these common names.
+        allowed_hostnames: If set, the peer's certificate must match one of these hosts.
+        crl_file: Revocation lists for client certificates, as PEM or DER.
+        min_version: The oldest of `VERSIONS` to allow; empty for TLS1.2.
+        max_version: The newest version to allow; empty for no limit.
+        cipher_suites: OpenSSL names of the allowed TLS 1.2 cipher suites; empty for its defaults.
+        skip_verify: Accept any server certificate.
+        protocols: The ALPN protocols, in order of preference.
     """
 
     cert_file: str = ""
@@ -75,19 +74,17 @@ class TLSOptions:
 
 @dataclass(frozen=True, slots=True)
 class _Loaded:
-    """What the files hold."""
-
     context: SSL.Context
     revoked: frozenset[int] = frozenset()
 
 
 class _Files:
     """
-    What was read from files, read again once one of them has changed.
+    Caches a TLS context, and reloads it when one of its files changes.
 
     Args:
-        paths: The files; empty paths do not count.
-        read: Reads them; raises `TLSFileError`.
+        paths: The files; empty paths are ignored.
+        read: Loads the files, or raises `TLSFileError`.
     """
 
     _log = Logger()
@@ -99,66 +96,61 @@ class _Files:
         self._loaded: _Loaded | None = None
 
     def load(self) -> _Loaded:
-        """Read them whether or not they have changed."""
-        # The look comes first: what changes while they are read is then noticed the next time.
-        self._stamps = self._look()
+        """Reload the files unconditionally."""
+        # Stat first, so that a change during the read is detected next time.
+        self._stamps = self._stat()
         self._loaded = self._read()
         return self._loaded
 
     def current(self) -> _Loaded:
-        """Return what is to be used now; changed files are read again."""
+        """Return the current context, reloading it if a file has changed."""
         if self._loaded is None:
             return self.load()
-        if self._look() != self._stamps:
+        if self._stat() != self._stamps:
             try:
                 self.load()
             except TLSFileError as error:
-                self._log.warn("Changed files of TLS cannot be used, the old ones stay: {error}", error=error)
+                self._log.warn("cannot reload TLS files; keeping the previous ones: {error}", error=error)
         return self._loaded
 
-    def _look(self) -> tuple[object, ...]:
+    def _stat(self) -> tuple[object, ...]:
         return tuple(map(_stamp, self._paths))
 
 
 def _stamp(path: str) -> tuple[int, int, int] | None:
     try:
         found = os.stat(path)
-    except (OSError, ValueError):  # reading it will tell
+    except (OSError, ValueError):  # reading the file reports the error
         return None
-    # Unlike the time of writing, the time of change also tells of permissions.
+    # Unlike mtime, ctime also changes with the permissions.
     return found.st_ctime_ns, found.st_size, found.st_ino
 
 
 @implementer(IOpenSSLServerConnectionCreator)
 class ServerTLS:
-    """The listening side: each connection gets what the files hold at that time."""
+    """Creates server-side TLS connections from the current contents of the configured files."""
 
     def __init__(self, options: TLSOptions) -> None:
         self._options = options
         # As with etcd, a CA file alone demands certificates that are signed by it.
-        self._demands = options.client_cert_auth or bool(options.trusted_ca_file)
+        self._requires_certificate = options.client_cert_auth or bool(options.trusted_ca_file)
         paths = (options.cert_file, options.key_file, options.trusted_ca_file, options.crl_file)
         self._files = _Files(paths, self._read)
 
     def load(self) -> None:
-        """
-        Read the files.
-
-        Raises:
-            TLSFileError: They cannot be used.
-        """
+        """Load the configured files; raise `TLSFileError` if they are unusable."""
         self._files.load()
 
     def _read(self) -> _Loaded:
         options = self._options
         context = _context(SSL.TLS_SERVER_METHOD, options)
-        _show(context, options.cert_file, options.key_file)
-        if self._demands and options.trusted_ca_file:
+        _present(context, options.cert_file, options.key_file)
+        if self._requires_certificate and options.trusted_ca_file:
             for authority in _trust(context, options.trusted_ca_file):
                 context.add_client_ca(authority)
-        elif self._demands:
+        elif self._requires_certificate:
             context.set_default_verify_paths()
-        # A resumed session would get around what has since been revoked.
+        # A resumed session would bypass the revocation check.
         context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
         context.set_options(SSL.OP_NO_TICKET)
         if options.protocols:
@@ -169,36 +161,31 @@ class ServerTLS:
         """See `IOpenSSLServerConnectionCreator`."""
         options, loaded = self._options, self._files.current()
         connection = Handshaking(loaded.context)
-        if self._demands:
+        if self._requires_certificate:
             connection.demand(Rules(options.allowed_cns, options.allowed_hostnames, loaded.revoked))
         return connection
 
 
 class ClientTLS:
-    """The dialing side: each connection gets what the files hold at that time."""
+    """Creates client-side TLS connections from the current contents of the configured files."""
 
     def __init__(self, options: TLSOptions) -> None:
         self.options = options
         if options.client_cert_file:
-            self._shown = options.client_cert_file, options.client_key_file
+            self._key_pair = options.client_cert_file, options.client_key_file
         else:
-            self._shown = options.cert_file, options.key_file
-        self.files = _Files((*self._shown, options.trusted_ca_file), self._read)
+            self._key_pair = options.cert_file, options.key_file
+        self.files = _Files((*self._key_pair, options.trusted_ca_file), self._read)
 
     def load(self) -> None:
-        """
-        Read the files.
-
-        Raises:
-            TLSFileError: They cannot be used.
-        """
+        """Load the configured files; raise `TLSFileError` if they are unusable."""
         self.files.load()
 
     def _read(self) -> _Loaded:
         options = self.options
         context = _context(SSL.TLS_CLIENT_METHOD, options)
-        if any(self._shown):
-            _show(context, *self._shown)
+        if any(self._key_pair):
+            _present(context, *self._key_pair)
         if options.trusted_ca_file:
             _trust(context, options.trusted_ca_file)
         else:
@@ -208,12 +195,7 @@ class ClientTLS:
         return _Loaded(context)
 
     def creator(self, host: str) -> IOpenSSLClientConnectionCreator:
-        """
-        Return what makes connections to a host, and checks that its certificate is for that host.
-
-        Args:
-            host: A name, which is also sent, or an IP address.
-        """
+        """Return a connection creator that verifies ``host``, an IP address or a name also sent as SNI."""
         return _Dialer(self, host)
 
 
@@ -221,20 +203,20 @@ class ClientTLS:
 class _Dialer:
     def __init__(self, tls: ClientTLS, host: str) -> None:
         self._tls = tls
-        self._host, self._sent = host, b""
+        self._host, self._server_name = host, b""
         try:
             ip_address(host)
         except ValueError:
-            with suppress(UnicodeError):  # no name, such as a..b: nobody is found there
-                self._sent = host.removesuffix(".").encode("idna")  # the dot is not sent (RFC 6066, 3)
-                self._host = self._sent.decode()
+            with suppress(UnicodeError):  # an invalid name such as a..b fails to resolve anyway
+                self._server_name = host.removesuffix(".").encode("idna")  # the dot is not sent (RFC 6066, 3)
+                self._host = self._server_name.decode()
 
     def clientConnectionForTLS(self, tlsProtocol: TLSMemoryBIOProtocol) -> SSL.Connection:
         """See `IOpenSSLClientConnectionCreator`."""
         options = self._tls.options
         connection = Handshaking(self._tls.files.current().context)
-        if self._sent:
-            connection.set_tlsext_host_name(self._sent)
+        if self._server_name:
+            connection.set_tlsext_host_name(self._server_name)
         if not options.skip_verify:
             connection.demand(Rules(options.allowed_cns, options.allowed_hostnames, host=self._host))
         return connection
@@ -255,8 +237,8 @@ def _context(method: int, options: TLSOptions) -> SSL.Context:
     return context
 
 
-def _show(context: SSL.Context, cert_file: str, key_file: str) -> None:
-    """Send a certificate, with those between it and its authority that follow in its file."""
+def _present(context: SSL.Context, cert_file: str, key_file: str) -> None:
+    """Configure the certificate to present, its intermediate certificates and its key."""
     if not (cert_file and key_file):
         raise TLSFileError(f"needs a certificate and its key, and has {cert_file or key_file or 'neither'}")
     certificates, key = read_certificates(cert_file), read_key(key_file)
@@ -272,7 +254,7 @@ def _show(context: SSL.Context, cert_file: str, key_file: str) -> None:
 
 
 def _trust(context: SSL.Context, path: str) -> list[x509.Certificate]:
-    """Trust each certificate in the file as an authority, also one that others have signed."""
+    """Trust every certificate in the file as a CA, including intermediates."""
     authorities = read_certificates(path)
     store = context.get_cert_store()
     assert store is not None

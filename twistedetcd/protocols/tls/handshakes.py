@@ -1,4 +1,4 @@
-"""Puts TLS before any factory of a port, and reports failed handshakes, each once in a while."""
+"""A TLS wrapper for server factories that reports failed handshakes."""
 
 from __future__ import annotations
 
@@ -23,14 +23,13 @@ from twistedetcd.util.log_events import place_of
 
 class SecureFactory(TLSMemoryBIOFactory):
     """
-    Puts TLS before the protocols of another factory.
+    Wraps a server factory in TLS.
 
     Args:
-        creator: Makes `Handshaking` connections, as `ServerTLS` does.
-        wrapped: The other factory.
-        refused: Called with the client's address and the reason, a sentence without a stop, when a handshake
-            did not end well.
-        clock: The reactor's.
+        creator: Creates `Handshaking` connections, as `ServerTLS` does.
+        wrapped: The application's factory.
+        refused: Called with the client's address and the reason when a handshake fails, with rate limiting.
+        clock: The reactor.
     """
 
     def __init__(
@@ -43,7 +42,7 @@ class SecureFactory(TLSMemoryBIOFactory):
         super().__init__(creator, False, wrapped, clock)
         self.protocol = _SecureProtocol
         self._refused = refused
-        self._complaints = LogLimiter(clock)
+        self._log_limiter = LogLimiter(clock)
 
     def buildProtocol(  # type: ignore[override]
         self, addr: IAddress | None
@@ -62,23 +61,18 @@ class SecureFactory(TLSMemoryBIOFactory):
             host: The client's host, instead of ``address``.
         """
         host = address if isinstance(address, str) else host
-        if self._complaints.is_new(getattr(address, "host", host or ""), reason):
+        if self._log_limiter.is_new(getattr(address, "host", host or ""), reason):
             self._refused(place_of(address) if host is None else host, reason)
 
 
 class PromptTLS(BufferingTLSTransport):
-    """
-    TLS that can also write at once.
-
-    What ``write`` is given waits for the next turn of the reactor, to be joined with other small writes, and
-    then for another turn, in which the TCP transport sends.
-    """
+    """A TLS transport with an unbuffered write; ``write`` takes two reactor iterations to send."""
 
     def write_now(self, data: bytes) -> bool:
         """
-        Write, and return whether nothing waits below.
+        Encrypt and send ``data`` immediately; return whether all of it was sent.
 
-        Call it only when nothing that ``write`` was given is under way: it would be overtaken.
+        Do not call this while ``write`` has buffered data, which would be sent out of order.
         """
         TLSMemoryBIOProtocol.write(self, data)
         return send_now(self.transport)

@@ -1,4 +1,4 @@
-"""Checks certificates in a TLS handshake, and says why a handshake failed."""
+"""Certificate verification during the TLS handshake, and error messages for failed handshakes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from twistedetcd.protocols.tls.certificates import common_name, is_for, mismatch
 
 
 class RefusedError(SSL.Error):
-    """A handshake failed; ``reason`` is a sentence without a stop."""
+    """A TLS handshake failed for the given ``reason``."""
 
     def __init__(self, cause: SSL.Error, reason: str) -> None:
         super().__init__(*cause.args)
@@ -29,7 +29,7 @@ class RefusedError(SSL.Error):
 
 def refusal(source: object) -> str:
     """
-    Why a connection did not come about, in one sentence without a stop.
+    Return a one-line explanation of why a TLS connection failed.
 
     Args:
         source: The failure that the connection was lost with, or its TLS transport.  For a transport the
@@ -48,7 +48,7 @@ def refusal(source: object) -> str:
 
 
 _NO_TLS = "tls: first record does not look like a TLS handshake"
-_WORDS = {
+_MESSAGES = {
     "http request": _NO_TLS,
     "https proxy request": _NO_TLS,
     "wrong version number": _NO_TLS,
@@ -57,7 +57,7 @@ _WORDS = {
     "unsupported protocol": "tls: client offered only unsupported versions",
     "no shared cipher": "tls: no cipher suite supported by both client and server",
 }
-"""Go's words for what OpenSSL says, as etcd logs them."""
+"""OpenSSL's error messages, mapped to the Go equivalents that etcd logs."""
 _ALERTS = {
     "bad record mac": "bad record MAC",
     "certificate expired": "expired certificate",
@@ -69,49 +69,49 @@ _ALERTS = {
     "protocol version": "protocol version not supported",
     "unknown ca": "unknown certificate authority",
 }
-"""Go's names of alerts, where they are others than OpenSSL's."""
+"""Go's alert names, where they differ from OpenSSL's."""
 
 
 def in_words(error: SSL.Error) -> str:
-    """What OpenSSL says, in the words that etcd's operators know."""
+    """Translate an OpenSSL error into the message that etcd would log."""
     queue = error.args[0] if error.args else ()
     if not isinstance(queue, Sequence) or isinstance(queue, str) or not queue:
         return f"the connection was lost before the handshake ended: {error.args}"
-    said = str(queue[0][-1])
-    _, alert, told = said.partition(" alert ")
+    message = str(queue[0][-1])
+    _, alert, name = message.partition(" alert ")
     if alert:
-        return f"remote error: tls: {_ALERTS.get(told, told)}"
-    return _WORDS.get(said, said)
+        return f"remote error: tls: {_ALERTS.get(name, name)}"
+    return _MESSAGES.get(message, message)
 
 
 class Handshaking(SSL.Connection):
     """
-    A connection that knows how its handshake went.
+    A TLS connection that records the outcome of its handshake.
 
     Attributes:
-        completed: It went well.
-        refused: Why it did not, as a sentence without a stop.
+        completed: Whether the handshake succeeded.
+        refused: The reason that it failed, if it did.
     """
 
     def __init__(self, context: SSL.Context) -> None:
         super().__init__(context, None)
         self.completed = False
         self.refused = ""
-        self._judged: object = None
+        self._callback: object = None
 
     def demand(self, rules: Rules) -> None:
-        """Demand a certificate of the other side that keeps these rules; to be called first."""
-        connection = ref(self)  # not itself, which holds the function that OpenSSL calls
+        """Require a peer certificate that satisfies ``rules``.  Call this before the handshake."""
+        connection = ref(self)  # avoids a reference cycle through the callback
 
         def judge(shown: crypto.X509, found: int, depth: int) -> int:
             fault = rules.judge(shown, found, depth)
             if fault is None:
-                return found  # nothing
+                return found  # OK
             if (this := connection()) is not None:
                 this.refused = fault.reason
             return fault.code
 
-        self._judged = set_verifier(self, judge)
+        self._callback = set_verifier(self, judge)
 
     def do_handshake(self) -> None:
         """Continue the handshake; an error says why it failed."""
@@ -144,19 +144,19 @@ class Fault(NamedTuple):
 
     reason: str
     code: int = _BAD_CERTIFICATE
-    """OpenSSL's, from which it derives the alert that the other side gets."""
+    """The OpenSSL verification code, which determines the alert sent to the peer."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rules:
     """
-    What the other side's certificate must be like, besides being signed by an authority that is trusted.
+    Requirements for a peer certificate, in addition to being signed by a trusted CA.
 
     Attributes:
-        names: The common names that are allowed; all if none.
-        hosts: The hosts of which it must be for one; any will do if there are none.
-        revoked: Serial numbers that are refused, also of those above it.
-        host: The host that it must be for; ``None`` for any.
+        names: The allowed common names; empty allows all.
+        hosts: The certificate must match one of these hosts; empty allows all.
+        revoked: Serial numbers that are rejected anywhere in the chain.
+        host: The server's expected host, or ``None`` when verifying a client.
     """
 
     names: Sequence[str]
@@ -166,10 +166,9 @@ class Rules:
 
     def judge(self, shown: crypto.X509, found: int, depth: int) -> Fault | None:
         """
-        Judge one certificate, as `twistedetcd.protocols.tls.callbacks.Verifier`.
+        Return the reason to reject a certificate, if any, given OpenSSL's result and the chain depth.
 
-        The alerts are Go's: a server tells the client what is wrong with the chain or the time, a client
-        tells nothing of the kind.
+        As in Go, only a server sends specific alerts for an unknown CA or an expired certificate.
         """
         try:
             certificate = shown.to_cryptography()
@@ -184,7 +183,7 @@ class Rules:
 
     def _fault(self, certificate: x509.Certificate, found: int, depth: int) -> Fault | None:
         if found != _Code.OK:
-            fault = _found(certificate, found)
+            fault = _translate(certificate, found)
             return fault._replace(reason=f"tls: failed to verify certificate: x509: {fault.reason}")
         if (serial := certificate.serial_number) in self.revoked:
             octets = serial.to_bytes((serial.bit_length() + 7) // 8, "big")
@@ -200,12 +199,12 @@ class Rules:
         return None
 
 
-def _found(certificate: x509.Certificate, code: int) -> Fault:
-    """What OpenSSL has found, in Go's words, with the code whose alert Go would send."""
+def _translate(certificate: x509.Certificate, code: int) -> Fault:
+    """Translate an OpenSSL verification error into Go's message and alert."""
     if code in _UNKNOWN_AUTHORITY:
         return Fault("certificate signed by unknown authority", _Code.ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY)
     if code in (_Code.ERR_CERT_HAS_EXPIRED, _Code.ERR_CERT_NOT_YET_VALID):
-        # Go names the current time, which would make another complaint of each attempt.
+        # Go includes the current time, which would defeat the log's duplicate suppression.
         valid = f"{certificate.not_valid_before_utc:{_TIME}} to {certificate.not_valid_after_utc:{_TIME}}"
         return Fault(
             f"certificate has expired or is not yet valid: valid from {valid}", _Code.ERR_CERT_HAS_EXPIRED
