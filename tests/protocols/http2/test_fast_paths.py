@@ -184,7 +184,9 @@ class RandomTests(SynchronousTestCase):
                 elif kind.name == "DATA":
                     server.consumed(stream, 1)
             self.assertLessEqual(len(server._buffer), FRAME_BYTES_MAX + 9)
-            self.assertLessEqual(server._block_bytes, HEADER_BLOCK_BYTES_MAX)
+            self.assertLessEqual(
+                sum(map(len, server._block[2])) if server._block else 0, HEADER_BLOCK_BYTES_MAX
+            )
             self.assertLessEqual(server._requests._block_bytes, REMEMBERED_BYTES_MAX)
             self.assertGreaterEqual(server.send_window, 0)
             waiting = sum(

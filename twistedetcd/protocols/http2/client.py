@@ -1,7 +1,7 @@
 """
 The client side of HTTP/2 (RFC 9113) as a sans-I/O state machine: bytes in, events and bytes out.
 
-It shares flow control, settings and flood limits with the server side, `twistedetcd.protocols.http2.server`.
+Frame dispatch, flow control and flood limits are shared with the server side through `Control`.
 """
 
 from __future__ import annotations
@@ -9,20 +9,15 @@ from __future__ import annotations
 from typing import Any
 
 from twistedetcd.protocols.http2.control import Control
-from twistedetcd.protocols.http2.floods import EMPTY_FRAMES, IDLE_FRAMES
+from twistedetcd.protocols.http2.floods import EMPTY_FRAMES
 from twistedetcd.protocols.http2.framing import (
     CONNECTION_WINDOW,
-    CONTINUATION,
-    CONTINUATIONS_MAX,
     DATA,
     DEFAULT_WINDOW,
-    END_HEADERS,
     END_STREAM,
     FRAME_BYTES_MAX,
-    HEADER_BLOCK_BYTES_MAX,
     PADDED,
     PREFACE,
-    PRIORITIZED,
     REMEMBERED_BLOCKS_MAX,
     RST_STREAM,
     SETTING,
@@ -82,11 +77,8 @@ class ClientConnection(Control):
         self.going_away: str | None = None
         self.streams_max = STREAMS_MAX
         self._last_id = -1
-        self._buffer = b""
         self._decoder = Decoder()
         self._header_cache: dict[bytes, Fields] = {}
-        self._block: tuple[int, int, list[bytes]] | None = None  # stream id, flags, parts: HEADERS not ended
-        self._received = 0  # bytes of DATA since our last WINDOW_UPDATE for the connection
         settings = SETTING.pack(2, 0) + SETTING.pack(4, STREAM_WINDOW)  # no ENABLE_PUSH; INITIAL_WINDOW_SIZE
         more = (CONNECTION_WINDOW - DEFAULT_WINDOW).to_bytes(4, "big")
         self.out += [PREFACE, frame(SETTINGS, 0, 0, settings), frame(WINDOW_UPDATE, 0, 0, more)]
@@ -136,23 +128,9 @@ class ClientConnection(Control):
 
     # Responses.
 
-    def receive(self, data: bytes, now: float) -> list[Event]:
-        """
-        Parse a chunk of bytes received at time ``now`` (in seconds) and return the resulting events.
-
-        A protocol error by the server is not raised but reported as a final TERMINATED event, after which
-        all streams are closed and further input is ignored.
-        """
-        events: list[Event] = []
-        if self.closed:
-            return events
-        self._now = now
-        try:
-            self._receive(self._buffer + data if self._buffer else data, events)
-        except ConnectionFaultError as fault:
-            self.closed = True
-            events.append((EventKind.TERMINATED, None, fault))
-        return events
+    def _fault(self, fault: ConnectionFaultError, events: list[Event]) -> None:
+        self.closed = True
+        events.append((EventKind.TERMINATED, None, fault))
 
     def _receive(self, data: bytes, events: list[Event]) -> None:
         at, end = 0, len(data)
@@ -175,12 +153,7 @@ class ClientConnection(Control):
             except StreamFaultError as fault:  # treated as a connection error (RFC 9113, 5.4.1)
                 raise ConnectionFaultError(fault.code, str(fault)) from fault
         self._buffer = data[at:]
-        if self._window_opened:
-            self._window_opened = False
-            self._resume_all(events)
-        if self._received > CONNECTION_WINDOW // 2:
-            self.out.append(frame(WINDOW_UPDATE, 0, 0, self._received.to_bytes(4, "big")))
-            self._received = 0
+        self._update_windows(events)
 
     @staticmethod
     def _check_preface(data: bytes) -> None:
@@ -193,17 +166,9 @@ class ClientConnection(Control):
                 f"the server does not speak HTTP/2 (it sent {data[:24]!r}); check that the endpoint is etcd",
             )
 
-    def _frame(self, kind: int, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
-        if self._block is not None and (kind != CONTINUATION or self._block[0] != stream_id):
-            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "a header block was interrupted")
-        if kind <= CONTINUATION:
-            _FRAMES[kind](self, flags, stream_id, payload, events)
-        else:  # RFC 9113, 5.5: unknown types are ignored
-            self._allowances.spend(IDLE_FRAMES, self._now)
-
     def _on_data(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         length = len(payload)
-        self._check_begun(stream_id, "DATA")
+        self._check_not_idle(stream_id, "DATA")
         self._received += length
         stream: ClientStream | None = self.streams.get(stream_id)
         if stream is None:  # the server sent this before it saw our RST_STREAM
@@ -222,37 +187,11 @@ class ClientConnection(Control):
         elif not data:
             self._allowances.spend(EMPTY_FRAMES, self._now)
 
-    def consumed(self, stream: Stream, length: int) -> None:
-        """Return ``length`` bytes that the caller has processed to the stream's receive window."""
-        stream.unconsumed += length
-        if stream.unconsumed >= STREAM_WINDOW // 2 and stream.id in self.streams:
-            stream.receive_window += stream.unconsumed
-            self.out.append(frame(WINDOW_UPDATE, 0, stream.id, stream.unconsumed.to_bytes(4, "big")))
-            stream.unconsumed = 0
-
     def _on_headers(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
-        self._check_begun(stream_id, "HEADERS")
-        if flags & PADDED:
-            payload = unpadded(payload)
-        if flags & PRIORITIZED:
-            payload = payload[5:]
-        if flags & END_HEADERS:
-            self._fields(stream_id, flags, payload, events)
-        else:
-            self._block = stream_id, flags, [payload]
+        self._check_not_idle(stream_id, "HEADERS")
+        super()._on_headers(flags, stream_id, payload, events)
 
-    def _on_continuation(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
-        if self._block is None:
-            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without HEADERS")
-        _, first_flags, parts = self._block
-        parts.append(payload)
-        if len(parts) > CONTINUATIONS_MAX or sum(map(len, parts)) > HEADER_BLOCK_BYTES_MAX:
-            raise ConnectionFaultError(ErrorCode.ENHANCE_YOUR_CALM, "response header block is too large")
-        if flags & END_HEADERS:
-            self._block = None
-            self._fields(stream_id, first_flags, b"".join(parts), events)
-
-    def _fields(self, stream_id: int, flags: int, block: bytes, events: list[Event]) -> None:
+    def _headers_ended(self, stream_id: int, flags: int, block: bytes, events: list[Event]) -> None:
         fields = self._header_cache.get(block) or self._decode(block)
         stream: ClientStream | None = self.streams.get(stream_id)
         if stream is None:
@@ -288,14 +227,6 @@ class ClientConnection(Control):
             self.out.append(frame(RST_STREAM, 0, stream.id, int(ErrorCode.CANCEL).to_bytes(4, "big")))
         events.append((EventKind.ENDED, stream, fields))
 
-    def _on_rst_stream(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
-        if len(payload) != 4:
-            raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "RST_STREAM frame has an invalid length")
-        self._check_begun(stream_id, "RST_STREAM")
-        stream = self._drop(stream_id)
-        if stream is not None:  # a reset may follow a complete response (RFC 9113, 8.1)
-            events.append((EventKind.RESET, stream, int.from_bytes(payload, "big")))
-
     def _on_settings(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         super()._on_settings(flags, stream_id, payload, events)
         self.streams_max = dict(SETTING.iter_unpack(payload)).get(3, self.streams_max)
@@ -307,23 +238,3 @@ class ClientConnection(Control):
         for stream in [stream for stream in self.streams.values() if stream.id > last_id]:
             self._drop(stream.id)
             events.append((EventKind.RESET, stream, ErrorCode.REFUSED_STREAM))
-
-    def _on_priority(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
-        self._allowances.spend(IDLE_FRAMES, self._now)
-
-    def _on_push_promise(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
-        raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "received PUSH_PROMISE, but push is disabled")
-
-
-_FRAMES = (
-    ClientConnection._on_data,
-    ClientConnection._on_headers,
-    ClientConnection._on_priority,
-    ClientConnection._on_rst_stream,
-    ClientConnection._on_settings,
-    ClientConnection._on_push_promise,
-    ClientConnection._on_ping,
-    ClientConnection._on_goaway,
-    ClientConnection._on_window_update,
-    ClientConnection._on_continuation,
-)

@@ -1,13 +1,13 @@
-"""
-The frames that are about the connection, not about a request: settings, pings, windows, and its end.
-"""
+"""Frame dispatch and the frame handlers that the client and server sides share."""
 
 from __future__ import annotations
 
 from twistedetcd.protocols.http2.floods import (
     FAULTS,
     IDLE_FRAMES,
+    PRIORITIES,
     REFUSALS,
+    RESETS,
     SETTINGS_FRAMES,
     TINY_UPDATE_BYTES,
     TINY_UPDATE_FREE_BYTES,
@@ -17,46 +17,64 @@ from twistedetcd.protocols.http2.floods import (
 )
 from twistedetcd.protocols.http2.framing import (
     ACK,
+    CONNECTION_WINDOW,
+    CONTINUATION,
+    CONTINUATIONS_MAX,
     CONTROL_REPLIES_MAX,
     DEFAULT_WINDOW,
+    END_HEADERS,
     FRAME_BYTES_MAX,
     GOAWAY,
+    HEADER_BLOCK_BYTES_MAX,
+    PADDED,
     PING,
+    PRIORITIZED,
     RST_STREAM,
     SETTING,
     SETTINGS,
+    STREAM_WINDOW,
     TABLE_BYTES,
     WINDOW_MAX,
+    WINDOW_UPDATE,
     ConnectionFaultError,
     ErrorCode,
     Event,
     EventKind,
+    Stream,
     StreamFaultError,
     frame,
+    unpadded,
 )
 from twistedetcd.protocols.http2.keepalive import PingStrikes
 from twistedetcd.protocols.http2.sending import Sender
 
 DRAIN_PING = b"draining"
 KEEPALIVE_PING = b"anybody?"
-STREAMS_GIVEN_UP_MAX = 4096  # remembered, for what the peer sent before it knew
+STREAMS_GIVEN_UP_MAX = 4096  # locally reset streams for which late frames are still tolerated
+_HANDLERS = (  # by frame type
+    "_on_data", "_on_headers", "_on_priority", "_on_rst_stream", "_on_settings",
+    "_on_push_promise", "_on_ping", "_on_goaway", "_on_window_update", "_on_continuation",
+)  # fmt: skip
 
 
 class Control(Sender):
     """
-    The control frames of one connection.
+    The base of both connection classes, which add the parsing loop, DATA frames and header decoding.
 
     Args:
-        streams_max: As for `Sender`.
-        pings: Judges the peer's pings; ``None`` to take them all.
+        streams_max: See `Sender`.
+        pings: Enforces the peer's ping rate; ``None`` for no limit.
     """
 
     def __init__(self, streams_max: int, pings: PingStrikes | None) -> None:
         super().__init__(streams_max)
         self.closed = False
-        """After a fault; nothing more is read."""
+        """Whether a connection error occurred, after which input is ignored."""
         self.fault: ConnectionFaultError | None = None
-        """The peer's, for which this side ended the connection."""
+        """The peer's protocol error that terminated the connection."""
+        self._buffer = b""
+        self._block: tuple[int, int, list[bytes]] | None = None  # incomplete HEADERS: stream ID, flags, parts
+        self._received = 0  # bytes of DATA since our last WINDOW_UPDATE for the connection
         self._now = 0.0
         self._settings_due = True
         self._last_id = 0
@@ -66,17 +84,107 @@ class Control(Sender):
         self._control_replies = 0
         self._allowances = Allowances()
         self._pings = pings
-        self._pings_unanswered = 0  # our own
+        self._pings_unanswered = 0
         self._window_updates = 0
         self._tiny_updates = 0
-        self._window_granted = DEFAULT_WINDOW  # by the peer, for the connection, since it began
-        self._ends_at = WINDOW_MAX  # the last stream that our GOAWAY leaves; must not rise (RFC 9113, 6.8)
-        self._given_up: dict[int, None] = {}  # streams that we ended before the peer did, the last of them
+        self._window_granted = DEFAULT_WINDOW  # total connection window granted by the peer
+        self._ends_at = WINDOW_MAX  # last stream ID in our GOAWAY; must not increase (RFC 9113, 6.8)
+        self._reset_ids: dict[int, None] = {}  # recently reset by this side, oldest first
 
-    # What the peer sent.
+    # Incoming frames.
 
-    def _check_begun(self, stream_id: int, what: str) -> None:
-        """Idle streams take nothing but HEADERS and PRIORITY (RFC 9113, 5.1); the even ones stay idle."""
+    def receive(self, data: bytes, now: float = 0.0) -> list[Event]:
+        """
+        Parse a chunk of bytes received at time ``now`` (in seconds) and return the resulting events.
+
+        The peer's protocol errors are not raised, but reported in order as RESET or TERMINATED.  The whole
+        chunk is parsed first, so a stream may already be closed when the caller handles its event.
+        """
+        events: list[Event] = []
+        if self.closed:
+            return events
+        self._now = now
+        try:
+            self._receive(self._buffer + data if self._buffer else data, events)
+        except ConnectionFaultError as fault:
+            self._fault(fault, events)
+        return events
+
+    def _receive(self, data: bytes, events: list[Event]) -> None:
+        raise NotImplementedError
+
+    def _fault(self, fault: ConnectionFaultError, events: list[Event]) -> None:
+        raise NotImplementedError
+
+    def _headers_ended(self, stream_id: int, flags: int, block: bytes, events: list[Event]) -> None:
+        raise NotImplementedError
+
+    def _frame(self, kind: int, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+        if self._settings_due and kind != SETTINGS:
+            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "the first frame is not SETTINGS")
+        if self._block is not None and (kind != CONTINUATION or self._block[0] != stream_id):
+            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "a header block was interrupted")
+        if kind <= CONTINUATION:
+            getattr(self, _HANDLERS[kind])(flags, stream_id, payload, events)
+        else:  # RFC 9113, 5.5: unknown types are ignored
+            self._allowances.spend(IDLE_FRAMES, self._now)
+
+    def _on_headers(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+        if stream_id & 1 == 0:
+            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, f"HEADERS on stream {stream_id}")
+        if flags & PADDED:
+            payload = unpadded(payload)
+        if flags & PRIORITIZED:
+            if len(payload) < 5:
+                raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "HEADERS without its priority")
+            self._check_dependency(stream_id, payload)
+            payload = payload[5:]
+        if flags & END_HEADERS:
+            self._headers_ended(stream_id, flags, payload, events)
+        else:
+            self._block = (stream_id, flags, [payload])
+
+    def _on_continuation(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+        if self._block is None:
+            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without HEADERS")
+        _, first_flags, parts = self._block
+        parts.append(payload)
+        if len(parts) > CONTINUATIONS_MAX or sum(map(len, parts)) > HEADER_BLOCK_BYTES_MAX:
+            raise ConnectionFaultError(ErrorCode.ENHANCE_YOUR_CALM, "header block too large")
+        if flags & END_HEADERS:
+            self._block = None
+            self._headers_ended(stream_id, first_flags, b"".join(parts), events)
+
+    def _on_priority(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+        if stream_id == 0:
+            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "PRIORITY on stream 0")
+        if len(payload) != 5:
+            self._check_not_idle(stream_id, "malformed PRIORITY")  # an idle stream cannot be reset (6.4)
+            raise StreamFaultError(stream_id, ErrorCode.FRAME_SIZE_ERROR, "invalid PRIORITY size")
+        self._check_dependency(stream_id, payload)
+        self._allowances.spend(PRIORITIES, self._now)
+
+    @staticmethod
+    def _check_dependency(stream_id: int, priority: bytes) -> None:
+        """Reject a self-dependency (RFC 7540, 5.3.1).  Priorities are otherwise ignored."""
+        if int.from_bytes(priority[:4], "big") & 0x7FFFFFFF == stream_id:
+            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, f"stream {stream_id} depends on itself")
+
+    def _on_rst_stream(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+        if len(payload) != 4:
+            raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "invalid RST_STREAM size")
+        self._check_not_idle(stream_id, "RST_STREAM")
+        stream = self._drop(stream_id)
+        if stream is not None:  # a reset may follow a complete response (RFC 9113, 8.1)
+            if not stream.answered:  # only on a server: a client's stream starts by sending HEADERS
+                self._allowances.spend(RESETS, self._now)
+            events.append((EventKind.RESET, stream, int.from_bytes(payload, "big")))
+
+    def _on_push_promise(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+        raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "received PUSH_PROMISE, but push is disabled")
+
+    def _check_not_idle(self, stream_id: int, what: str) -> None:
+        """Reject a frame on an idle stream (RFC 9113, 5.1).  Without push, even IDs are always idle."""
         if stream_id > self._last_id or stream_id & 1 == 0:
             raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, f"{what} on idle stream {stream_id}")
 
@@ -84,10 +192,10 @@ class Control(Sender):
         if stream_id:
             raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "SETTINGS on a stream")
         if len(payload) % 6 or (flags & ACK and payload):
-            raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS size")
+            raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "invalid SETTINGS size")
         if flags & ACK:
             if self._settings_due:
-                raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "the first SETTINGS is an answer")
+                raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "the first SETTINGS frame is an ACK")
             self._allowances.spend(IDLE_FRAMES, self._now)
             return
         self._settings_due = False
@@ -96,15 +204,15 @@ class Control(Sender):
         for name, value in SETTING.iter_unpack(payload):
             if name == 4:  # INITIAL_WINDOW_SIZE, also for streams already open (RFC 9113, 6.9.2)
                 if value > WINDOW_MAX:
-                    raise ConnectionFaultError(ErrorCode.FLOW_CONTROL_ERROR, "INITIAL_WINDOW_SIZE")
+                    raise ConnectionFaultError(ErrorCode.FLOW_CONTROL_ERROR, "invalid INITIAL_WINDOW_SIZE")
                 initial_window = value
             elif name == 1:  # HEADER_TABLE_SIZE
                 self._table_update_due |= value < self._peer_table_bytes
                 self._peer_table_bytes = value
             elif name == 5 and not FRAME_BYTES_MAX <= value < 1 << 24:
-                raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "MAX_FRAME_SIZE")
+                raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "invalid MAX_FRAME_SIZE")
             elif name == 2 and value > 1:
-                raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "ENABLE_PUSH")
+                raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "invalid ENABLE_PUSH")
         change = initial_window - self._peer_initial_window
         if change:
             self._peer_initial_window = initial_window
@@ -112,7 +220,7 @@ class Control(Sender):
             for stream in self.streams.values():
                 stream.send_window += change
                 if stream.send_window > WINDOW_MAX:
-                    raise ConnectionFaultError(ErrorCode.FLOW_CONTROL_ERROR, "INITIAL_WINDOW_SIZE")
+                    raise ConnectionFaultError(ErrorCode.FLOW_CONTROL_ERROR, "invalid INITIAL_WINDOW_SIZE")
                 if stream.queue is not None and stream.send_window > 0:
                     self._ready[stream.id] = stream
         self.out.append(frame(SETTINGS, ACK, 0))
@@ -122,7 +230,7 @@ class Control(Sender):
         if stream_id:
             raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "PING on a stream")
         if len(payload) != 8:
-            raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "PING size")
+            raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "invalid PING size")
         if flags & ACK:
             if not self._pings_unanswered:
                 self._allowances.spend(IDLE_FRAMES, self._now)
@@ -141,12 +249,12 @@ class Control(Sender):
         if stream_id:
             raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "GOAWAY on a stream")
         if len(payload) < 8:
-            raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "GOAWAY size")
+            raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "invalid GOAWAY size")
         self._allowances.spend(IDLE_FRAMES, self._now)
 
     def _on_window_update(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) != 4:
-            raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "WINDOW_UPDATE size")
+            raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "invalid WINDOW_UPDATE size")
         increment = int.from_bytes(payload, "big") & 0x7FFFFFFF
         self._window_updates += 1
         if self._window_updates > WINDOW_UPDATES_FREE:
@@ -164,7 +272,7 @@ class Control(Sender):
                 raise ConnectionFaultError(ErrorCode.FLOW_CONTROL_ERROR, "connection window overflow")
             self._window_opened = True
             return
-        self._check_begun(stream_id, "WINDOW_UPDATE")
+        self._check_not_idle(stream_id, "WINDOW_UPDATE")
         stream = self.streams.get(stream_id)
         if stream is None:
             return
@@ -177,19 +285,38 @@ class Control(Sender):
             raise StreamFaultError(stream_id, ErrorCode.FLOW_CONTROL_ERROR, "stream window overflow")
         if stream.queue is not None and stream.send_window > 0:
             self._ready[stream_id] = stream
-            self._window_opened = True  # more may come in the same piece, and make one frame of several
+            self._window_opened = True  # send after the whole chunk, so that several updates coalesce
 
     def _count_tiny_update(self) -> None:
-        """A client that gives back what each frame took does so for small ones, too."""
+        """Rate-limit tiny window updates, allowing for clients that acknowledge each small frame."""
         self._tiny_updates += 1
         sent = self._window_granted - self.send_window
         if self._tiny_updates > sent // TINY_UPDATE_FREE_BYTES:
             self._allowances.spend(TINY_UPDATES, self._now)
 
-    # What we answer.
+    # Outgoing frames.
+
+    def _update_windows(self, events: list[Event]) -> None:
+        """Resume unblocked streams and replenish the connection's receive window, after a chunk of input."""
+        if self._window_opened:
+            self._window_opened = False
+            self._resume_all(events)
+        if self._received > CONNECTION_WINDOW // 2:
+            if self._received > CONNECTION_WINDOW:
+                raise ConnectionFaultError(ErrorCode.FLOW_CONTROL_ERROR, "connection window overrun")
+            self.out.append(frame(WINDOW_UPDATE, 0, 0, self._received.to_bytes(4, "big")))
+            self._received = 0
+
+    def consumed(self, stream: Stream, length: int) -> None:
+        """Return ``length`` bytes that the caller has processed to the stream's receive window."""
+        stream.unconsumed += length
+        if stream.unconsumed >= STREAM_WINDOW // 2 and not stream.remote_closed and stream.id in self.streams:
+            stream.receive_window += stream.unconsumed
+            self.out.append(frame(WINDOW_UPDATE, 0, stream.id, stream.unconsumed.to_bytes(4, "big")))
+            stream.unconsumed = 0
 
     def _count_control_reply(self) -> None:
-        """Replies that a peer asks for and does not read would grow without bound (CVE-2019-9512, -9515)."""
+        """Bound the replies queued for a peer that does not read them (CVE-2019-9512, CVE-2019-9515)."""
         self._control_replies += 1
         if self._control_replies > CONTROL_REPLIES_MAX:
             raise ConnectionFaultError(ErrorCode.ENHANCE_YOUR_CALM, "too many control frames unread")
@@ -202,20 +329,18 @@ class Control(Sender):
         stream = self._drop(fault.stream_id)
         if stream is not None:
             events.append((EventKind.RESET, stream, fault.code))
-        if fault.code is not ErrorCode.STREAM_CLOSED:  # that one the peer had ended before
-            self._gave_up(fault.stream_id)
+        if fault.code is not ErrorCode.STREAM_CLOSED:  # otherwise the peer had already closed it
+            self._record_reset(fault.stream_id)
 
-    def _gave_up(self, stream_id: int) -> None:
-        self._given_up[stream_id] = None
-        if len(self._given_up) > STREAMS_GIVEN_UP_MAX:
-            del self._given_up[next(iter(self._given_up))]
+    def _record_reset(self, stream_id: int) -> None:
+        self._reset_ids[stream_id] = None
+        if len(self._reset_ids) > STREAMS_GIVEN_UP_MAX:
+            del self._reset_ids[next(iter(self._reset_ids))]
 
     def written(self) -> None:
-        """Count replies and bytes anew, after the owner took ``out`` to hand it to the transport."""
+        """Reset the output counters; call this after passing ``out`` to the transport."""
         self._control_replies = 0
         self.out_bytes = 0
-
-    # What we send unasked.
 
     def ping(self, payload: bytes = KEEPALIVE_PING) -> None:
         """Send a ping, to see whether the peer is alive."""
@@ -225,10 +350,9 @@ class Control(Sender):
 
     def drain(self) -> None:
         """
-        Tell the peer to begin no new streams.
+        Start a graceful shutdown by sending GOAWAY and a PING.
 
-        Requests on their way are still taken: only when a PING has come back does the peer know, and
-        `finish_draining` follows.
+        New streams are accepted until the PING's acknowledgement proves that the peer has seen the GOAWAY.
         """
         if not self.closed and not self.drain_begun:
             self.drain_begun = True
@@ -236,7 +360,7 @@ class Control(Sender):
             self.ping(DRAIN_PING)
 
     def finish_draining(self) -> None:
-        """Refuse new streams; those in progress complete.  Without `drain` the peer is not told before."""
+        """Send the final GOAWAY and refuse new streams.  Open streams may complete."""
         if not self.closed and not self.draining:
             self.drain_begun = self.draining = True
             self._streams_allowed = 0
@@ -244,7 +368,8 @@ class Control(Sender):
             self.out.append(_goaway(self._ends_at, ErrorCode.NO_ERROR))
 
     def terminate(self, fault: ConnectionFaultError) -> None:
-        """Queue GOAWAY with the reason; all streams are gone."""
+        """Queue a GOAWAY frame for a connection error, and discard all streams and buffered input."""
+        self._buffer, self._block = b"", None
         self.closed = True
         self.fault = fault
         self.streams.clear()

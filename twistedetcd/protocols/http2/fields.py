@@ -11,8 +11,8 @@ _PSEUDO = frozenset((b":method", b":scheme", b":path", b":authority"))
 _CONNECTION_SPECIFIC = frozenset(
     (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade")
 )
-_NAMES_REMEMBERED_MAX = 256  # lists of names
-_NAMES_MAX = 64  # in a list that is remembered, each of what a frame may hold
+_CACHED_LISTS_MAX = 256
+_NAMES_MAX = 64  # longer lists of header names are not cached
 _LENGTH_DIGITS_MAX = 18
 
 # Visible ASCII without capitals and without the colon.
@@ -21,14 +21,14 @@ _FORBIDDEN_IN_VALUE = re.compile(rb"[\n\r\0]")
 
 
 def request_problem(headers: list[Header]) -> str | None:
-    """What RFC 9113, 8.2 and 8.3 forbid in a request, or ``None``."""
+    """Return why request headers violate RFC 9113, 8.2 or 8.3, or ``None`` if they are valid."""
     names = tuple([name for name, _ in headers])
     problem = _names_problem(names) if len(names) <= _NAMES_MAX else _names_problem.__wrapped__(names)
     return problem or _values_problem(headers) or _length_problem(headers)
 
 
 def trailers_problem(headers: list[Header]) -> str | None:
-    """What RFC 9113, 8.1 and 8.2 forbid after a body, or ``None``."""
+    """Return why trailers violate RFC 9113, 8.1 or 8.2, or ``None`` if they are valid."""
     for name, _ in headers:
         problem = "pseudo-header in trailers" if name[:1] == b":" else _name_problem(name)
         if problem:
@@ -38,22 +38,22 @@ def trailers_problem(headers: list[Header]) -> str | None:
 
 def value_problem(value: bytes) -> str | None:
     """
-    What RFC 9113, 8.2.1 forbids in the value of any field, or ``None``.
+    Return why a header value violates RFC 9113, 8.2.1, or ``None`` if it is valid.
 
-    Blanks around it, which are forbidden too, are let through: grpc-go's servers let them.
+    Surrounding whitespace is accepted despite the RFC, as in grpc-go.
     """
     return "malformed header value" if not value.isalnum() and _FORBIDDEN_IN_VALUE.search(value) else None
 
 
 def content_length(headers: list[Header]) -> int | None:
-    """How long a valid request says that its body is, if it does."""
+    """Return the content-length of a validated request, or ``None`` if it has none."""
     for name, value in headers:
         if name == b"content-length":
             return int(value)
     return None
 
 
-@lru_cache(maxsize=_NAMES_REMEMBERED_MAX)  # a client that changes values still sends the same names
+@lru_cache(maxsize=_CACHED_LISTS_MAX)  # a client that changes values still sends the same names
 def _names_problem(names: tuple[bytes, ...]) -> str | None:
     seen = set()
     regular = False
@@ -91,7 +91,7 @@ def _values_problem(headers: list[Header]) -> str | None:
 
 
 def _length_problem(headers: list[Header]) -> str | None:
-    """RFC 9110, 8.6: one number, though it may be said more than once."""
+    """Require content-length to be one number, which may be repeated (RFC 9110, 8.6)."""
     lengths = {value for name, value in headers if name == b"content-length"}
     if not lengths:
         return None

@@ -1,8 +1,8 @@
 """
-Limits of how much work without any use one connection may cause.
+Per-connection rate limits against HTTP/2 flood attacks.
 
-Each `Limit` is a bucket of tokens that refills with time.  A client that empties one is told to calm down
-(ENHANCE_YOUR_CALM, RFC 9113, 10.5).  The bursts are far above what clients do, and far below what hurts.
+A peer that exhausts a `Limit` is disconnected with ENHANCE_YOUR_CALM (RFC 9113, 10.5).  The burst sizes are
+far above normal client behaviour, and far below a harmful load.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from twistedetcd.protocols.http2.framing import ConnectionFaultError, ErrorCode
 
 class Limit(NamedTuple):
     """
-    One bucket.
+    The parameters of a token bucket.
 
     Attributes:
-        what: Names it to the client.
-        burst: Tokens that it holds.
-        per_second: Tokens that come back.
+        what: The limited activity, as named in the GOAWAY frame.
+        burst: The bucket's capacity.
+        per_second: The refill rate.
     """
 
     what: str
@@ -27,28 +27,28 @@ class Limit(NamedTuple):
     per_second: float
 
 
-# A client may give up everything it has asked for when its own deadline passes, hence the large burst.
-RESETS = Limit("streams reset before their answer", 10_000, 1000)  # rapid reset, CVE-2023-44487
-FAULTS = Limit("streams that break a rule", 1000, 100)  # also those that make us reset: CVE-2025-8671
-REFUSALS = Limit("streams above the limit", 10_000, 1000)  # a client's, before it knows the limit
+# A client may cancel all its requests at once when a deadline passes, hence the large burst.
+RESETS = Limit("streams reset before their response", 10_000, 1000)  # rapid reset, CVE-2023-44487
+FAULTS = Limit("stream errors", 1000, 100)  # includes provoked resets, CVE-2025-8671
+REFUSALS = Limit("streams above the limit", 10_000, 1000)  # normal until the client sees our SETTINGS
 SETTINGS_FRAMES = Limit("SETTINGS frames", 100, 1)  # CVE-2019-9515
 EMPTY_FRAMES = Limit("empty DATA frames", 1000, 100)  # CVE-2019-9518
 PRIORITIES = Limit("PRIORITY frames", 1000, 100)  # CVE-2019-9513
-IDLE_FRAMES = Limit("frames that say nothing", 1000, 100)  # unknown types, GOAWAY, answers to no question
-TINY_UPDATES = Limit("windows opened by a few bytes", 1000, 100)  # data dribble, CVE-2019-9511
+IDLE_FRAMES = Limit("no-op frames", 1000, 100)  # unknown types, GOAWAY, unsolicited ACKs
+TINY_UPDATES = Limit("tiny window updates", 1000, 100)  # data dribble, CVE-2019-9511
 
 LARGE_LIST_COST = 10
-"""The cost in FAULTS of a header list above the limit: its octets were decoded all the same."""
+"""Tokens taken from `FAULTS` for an oversized header list, which must be decoded anyway."""
 TINY_UPDATE_BYTES = 64
-"""A window opened by less, while a body waits for it, lets us send little more than frame headers."""
+"""A smaller WINDOW_UPDATE counts against `TINY_UPDATES` if data is waiting for that window."""
 TINY_UPDATE_FREE_BYTES = 1024
-"""For so many bytes of bodies sent, one of these is free."""
+"""One tiny update is exempt from the limit for each this many body bytes sent."""
 WINDOW_UPDATES_FREE = 10_000
-"""So many WINDOW_UPDATEs may come on a connection, and one more for every two bytes of bodies sent."""
+"""WINDOW_UPDATE frames allowed per connection, plus one for every two body bytes sent."""
 
 
 class Allowances:
-    """What is left in each bucket of one connection; a bucket that was never used costs nothing."""
+    """The token buckets of one connection, created on first use."""
 
     __slots__ = ("_left",)
 
@@ -60,7 +60,7 @@ class Allowances:
         Take tokens out of a bucket.
 
         Raises:
-            ConnectionFaultError: There are not enough.
+            ConnectionFaultError: The bucket has too few tokens.
         """
         left, at = self._left.get(limit.what, (limit.burst, now))
         left = min(limit.burst, left + (now - at) * limit.per_second) - cost

@@ -1,6 +1,4 @@
-"""
-What both sides of an HTTP/2 connection agree on (RFC 9113): frames, codes, limits.
-"""
+"""HTTP/2 frame encoding, error codes, limits and stream state (RFC 9113)."""
 
 from __future__ import annotations
 
@@ -12,23 +10,23 @@ from typing import Any
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 FRAME_BYTES_MAX = 16384  # SETTINGS_MAX_FRAME_SIZE, left at its default in both directions
-STREAM_WINDOW = 1 << 20  # bytes a peer may send on a stream before we took them
-CONNECTION_WINDOW = 1 << 24  # the same for all streams of a connection
+STREAM_WINDOW = 1 << 20  # receive window of each stream
+CONNECTION_WINDOW = 1 << 24  # receive window of the connection
 HEADER_LIST_BYTES_MAX = 65536
 HEADER_BLOCK_BYTES_MAX = 65536  # encoded, over all CONTINUATION frames
 CONTINUATIONS_MAX = 16
 REMEMBERED_BLOCKS_MAX = 256
 REMEMBERED_BYTES_MAX = 65536
-REMEMBERED_FIELDS_MAX = 64  # of a block that is remembered: one octet may stand for a field
+REMEMBERED_FIELDS_MAX = 64  # per cached block, since a single octet can expand to a field
 UNFINISHED_SECONDS_MAX = 30.0  # for one frame, one header block, or the client's first SETTINGS
-CONTROL_REPLIES_MAX = 1000  # PING and SETTINGS answers that the peer has not taken
+CONTROL_REPLIES_MAX = 1000  # PING and SETTINGS acknowledgements not yet written
 STREAMS_MAX = 100_000  # on one connection, also when no limit was announced
-WAITING_BYTES_MAX = 48 * 1024 * 1024  # responses that wait for a window: above it new streams are refused
-QUEUE_OVERHEAD_BYTES = 1024  # what a stream that waits costs beside its bytes
+WAITING_BYTES_MAX = 48 * 1024 * 1024  # queued response bytes above which new streams are refused
+QUEUE_OVERHEAD_BYTES = 1024  # memory charged for each blocked stream, in addition to its data
 DEFAULT_WINDOW = 65535
 TABLE_BYTES = 4096  # SETTINGS_HEADER_TABLE_SIZE, left at its default by us
 WINDOW_MAX = 2**31 - 1
-TABULATED = 1024  # response sizes whose frame header is kept ready
+TABULATED = 1024  # DATA frame headers are precomputed for smaller responses
 
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS = range(5)
 PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(5, 10)
@@ -45,7 +43,7 @@ SETTING = Struct(">HL")
 
 
 class ErrorCode(IntEnum):
-    """RFC 9113, section 7."""
+    """HTTP/2 error codes (RFC 9113, section 7)."""
 
     NO_ERROR = 0
     PROTOCOL_ERROR = 1
@@ -62,7 +60,7 @@ class ErrorCode(IntEnum):
 
 
 class ConnectionFaultError(Exception):
-    """The peer broke a rule of the connection; its code goes into GOAWAY."""
+    """A connection error caused by the peer, reported with GOAWAY."""
 
     def __init__(self, code: ErrorCode, reason: str) -> None:
         super().__init__(f"{reason} ({code.name})")
@@ -71,22 +69,22 @@ class ConnectionFaultError(Exception):
 
 
 class StreamFaultError(Exception):
-    """The peer broke a rule of one stream; the others go on."""
+    """A stream error caused by the peer, which leaves other streams unaffected."""
 
     def __init__(self, stream_id: int, code: ErrorCode, reason: str, cost: int = 1) -> None:
         super().__init__(reason)
         self.stream_id, self.code = stream_id, code
-        self.cost = cost  # of `twistedetcd.protocols.http2.floods.FAULTS`
+        self.cost = cost  # tokens taken from the flood limit
 
 
 def frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") -> bytes:
-    """One frame as bytes."""
+    """Encode one frame."""
     length = len(payload)
     return pack_header(length >> 8, length & 0xFF, kind, flags, stream_id) + payload
 
 
 def data_start(length: int) -> bytes:
-    """The first five octets of a DATA frame's header: the stream's number follows."""
+    """Return a DATA frame's header without the trailing stream ID."""
     return pack_header(length >> 8, length & 0xFF, DATA, 0, 0)[:5]
 
 
@@ -94,17 +92,16 @@ class EventKind(IntEnum):
     """
     The events that ``receive`` reports: tuples of kind, stream and argument.
 
-    A stream is OPENED; then its body comes WHOLE, or as any number of DATA and ENDED.  When the connection
-    ends by a fault, every stream is RESET first.  WRITABLE for the connection's window comes last: it sums up
-    what the whole piece opened.
+    A stream produces OPENED, then either WHOLE or any number of DATA followed by ENDED.  On a server's
+    connection error, every stream is RESET before TERMINATED.  WRITABLE events come last in a chunk.
     """
 
     OPENED = 0  # a new stream; argument: None
     WHOLE = 1  # the request is complete, and came in one frame; argument: the body
-    DATA = 2  # part of a body; argument: the bytes, to be given back with `consumed`
+    DATA = 2  # part of a body; argument: the bytes, to be acknowledged with `consumed`
     ENDED = 3  # the request is complete; argument: None
-    RESET = 4  # the peer gave the stream up, or broke its rules; argument: the error code
-    WRITABLE = 5  # what waited on a stream went out; argument: None
+    RESET = 4  # the peer cancelled the stream or caused a stream error; argument: the error code
+    WRITABLE = 5  # the stream's send queue has drained; argument: None
     TERMINATED = 6  # the connection is over, GOAWAY is queued; stream: None; argument: ConnectionFaultError
 
 
@@ -113,11 +110,11 @@ Event = tuple[EventKind, Any, Any]
 
 class SendQueue:
     """
-    The response bytes of a stream that wait for a window: never empty, but for the moment it is made.
+    A stream's outgoing data that is blocked by flow control.  A queue is discarded once empty.
 
     Attributes:
         parts: Pieces of the body, in order.
-        bytes: How much of them is left.
+        bytes: The number of unsent bytes.
         trailers: The header block that ends the response, if it is known.
     """
 
@@ -127,14 +124,13 @@ class SendQueue:
         self.parts: deque[bytes] = deque()
         self.bytes = 0
         self.trailers: bytes | None = None
-        self._at = 0  # how much of the first part went out
+        self._at = 0  # bytes of the first part already sent
 
     def take(self, room: int) -> bytes:
         """
-        The next bytes, as many as there are up to ``room``.
+        Remove and return up to ``room`` bytes.
 
-        Parts are joined: a client may open its windows by what each frame took, so that small frames lead to
-        ever more of them.
+        Parts are joined because some clients acknowledge each frame, so small frames would cause ever more.
         """
         taken: list[bytes] = []
         left = min(room, self.bytes)
@@ -153,22 +149,22 @@ class SendQueue:
 
 class Stream:
     """
-    One request and its response.  The layer above may subclass it to keep its own state beside ours.
+    The state of one HTTP/2 stream.  The application layer may subclass it to add its own state.
 
     Attributes:
-        id: The stream's number.
-        request: What ``interpret`` made of the header list.
-        send_window: Bytes the peer will still take; may be negative after a SETTINGS.
-        begun: Part of the body came already.
-        varied: What ``interpret_varying`` made of the field that varies, if it came.
-        due: Bytes of the body still to come, if content-length tells.
-        remote_closed: The request is complete.
-        answered: Part of the response went out.
-        paced: The response was made when there was room for it: see `Sender.paced_bytes`.
-        queue: What waits for a window; ``None`` when nothing does.
+        id: The stream ID.
+        request: The result of ``interpret`` for the request headers.
+        send_window: The flow-control window for sending; a SETTINGS frame can make it negative.
+        begun: Whether part of the body has arrived.
+        varied: The result of ``interpret_varying``, if that header was present.
+        due: Body bytes still expected, if content-length was given.
+        remote_closed: Whether the request is complete.
+        answered: Whether this side has sent headers.
+        paced: Whether the response is produced with backpressure; see `Sender.paced_bytes`.
+        queue: Data blocked by flow control, or ``None``.
     """
 
-    # Most streams never change these: an attribute of the class costs nothing to set up.
+    # Class-level defaults make construction cheap; most streams never change them.
     begun = False
     due: int | None = None
     varied: Any = None
@@ -186,7 +182,7 @@ class Stream:
 
 
 class WholeResponse:
-    """The constant parts of a response whose head and trailers never change, cut for ``respond``."""
+    """Precomputed frame fragments for ``respond``, for a response with constant headers and trailers."""
 
     def __init__(self, head: bytes, trailers: bytes) -> None:
         self.head = head
@@ -196,7 +192,7 @@ class WholeResponse:
         self.head_and_data = [self.data_follows(length) for length in range(TABULATED)]
 
     def data_follows(self, length: int) -> bytes:
-        """The head, then the start of a DATA frame."""
+        """Return the header block followed by the start of a DATA frame of ``length`` bytes."""
         return self.head + data_start(length)
 
 

@@ -1,9 +1,9 @@
 """
-Header blocks decoded as RFC 7541 says, fast enough for a client whose headers change on every call.
+HPACK header compression (RFC 7541), optimized for clients whose headers change on every call.
 
-The RFC's table comes from the ``hpack`` library.  Its decoder is general and takes some 18 µs for a gRPC
-request; this one leaves out what a gRPC server never needs (names as text, sensitivity).  `Decoder.touched`
-says whether the dynamic table moved, hence how long a decoded block may be remembered.
+The static table comes from the ``hpack`` library, whose general decoder takes about 18 µs per gRPC request.
+This decoder omits text decoding and sensitivity flags.  `Decoder.touched` reports changes to the dynamic
+table, which invalidate cached blocks.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ _INTEGER_OCTETS_MAX = 5  # enough for 2**31; a longer encoding is an attack or a
 
 
 class HeaderBlockError(ValueError):
-    """A block that breaks RFC 7541: the connection's compression state is lost (RFC 9113, 4.3)."""
+    """A malformed header block, which corrupts the connection's compression state (RFC 9113, 4.3)."""
 
 
 class HeaderListTooLargeError(ValueError):
-    """A block that decodes to more than the limit.  The compression state is still good."""
+    """A decoded header list exceeds the size limit.  The compression state remains valid."""
 
 
 class Decoder:
@@ -48,17 +48,17 @@ class Decoder:
         self._list_bytes_max = list_bytes_max
         self._field_bytes_max = max(table_bytes_max, _STATIC_BYTES_MAX) + _ENTRY_OVERHEAD
         self.touched = False
-        """Whether the last block told us to insert (even if the entry was too large to stay) or to resize."""
+        """Whether the last block resized the dynamic table or inserted an entry, even an oversized one."""
 
     def decode(self, block: bytes) -> list[Header]:
         """
         Decode one whole header block.
 
-        A field costs one reference while the block is read, whatever it stands for.
+        Indexed fields are not copied, so a small block cannot expand to much memory.
 
         Raises:
             HeaderBlockError: The block is malformed.
-            HeaderListTooLargeError: It is well-formed but too large; the dynamic table has moved on.
+            HeaderListTooLargeError: The header list is too large; the dynamic table was still updated.
         """
         self.touched = False
         headers: list[Header] = []
@@ -68,7 +68,7 @@ class Decoder:
             while at < end:
                 octet = block[at]
                 at += 1
-                if octet > 0x80:  # indexed field: static, dynamic and near, or further
+                if octet > 0x80:  # indexed field: static, dynamic, or with a multi-octet index
                     if octet < _FIRST_DYNAMIC_OCTET:
                         headers.append(_STATIC[octet & 0x7F])
                     elif octet < 0xFF:
@@ -98,7 +98,7 @@ class Decoder:
             ) from None
         except HuffmanError as error:
             raise HeaderBlockError(str(error)) from error
-        # What came from a table fits into it; what came as literals (5 bits an octet), into twice the block.
+        # Cheap upper bound: an indexed field fits the table, and Huffman decoding at most doubles a literal.
         if len(headers) * self._field_bytes_max + 2 * end > self._list_bytes_max:
             self._check_list(headers)
         return headers
@@ -112,7 +112,7 @@ class Decoder:
             )
 
     def _literal(self, block: bytes, at: int, index: int, mask: int) -> tuple[Header, int]:
-        """A literal field whose first octet, with this index in it, was read."""
+        """Decode a literal field after its first octet; return it and the next offset."""
         if index == mask:
             index, at = self._integer(block, at, mask)
         if index > _STATIC_LAST:
@@ -175,7 +175,7 @@ class Decoder:
 
 def encode(headers: list[Header]) -> bytes:
     """
-    A header block of literal fields that leaves the peer's table alone, so that it may be a constant.
+    Encode headers without using the dynamic table, so that the block can be reused.
 
     Names must be lower case already.  Strings are not Huffman-coded.
     """

@@ -1,32 +1,27 @@
 """
 Huffman-coded strings (RFC 7541, 5.2 and appendix B), decoded an octet at a time.
 
-The code's tree comes from the ``hpack`` library, whose table takes half an octet at a time.  Two of its
-steps make one of ours; each is worked out when it is first needed, since most clients send little but digits.
+The ``hpack`` library's state table consumes four bits per step.  This module combines two steps into one,
+lazily, because most clients send few distinct symbols.
 """
 
 from __future__ import annotations
 
 from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_FAIL, HUFFMAN_TABLE
 
-_steps: dict[int, tuple[int, bytes]] = {}  # state and octet -> next state, and what the octet completed
-"""At most one entry for each of 256 states and 256 octets; a state is kept shifted, ready to add an octet."""
+_steps: dict[int, tuple[int, bytes]] = {}  # state and octet -> next state and decoded symbols
+"""Cached transitions, at most 256 * 256.  States are stored shifted left by eight bits."""
 
-# Between two symbols, or in the middle of one that begins with ones only: what may be padding.
+# Accepting states: at a symbol boundary, or within valid all-ones padding.
 _MAY_END = frozenset(state << 8 for state, flags, _ in HUFFMAN_TABLE if flags & HUFFMAN_COMPLETE)
 
 
 class HuffmanError(ValueError):
-    """A string that is not Huffman code: it has the end-of-string symbol, or its padding is wrong."""
+    """A Huffman string contains the end-of-string symbol or has invalid padding."""
 
 
 def decode_huffman(data: bytes) -> bytes:
-    """
-    Decode one string.
-
-    Raises:
-        HuffmanError: It is malformed.
-    """
+    """Decode a Huffman-coded string, or raise `HuffmanError` if it is malformed."""
     steps = _steps
     state = 0
     parts = []
@@ -35,7 +30,7 @@ def decode_huffman(data: bytes) -> bytes:
         state = step[0]
         parts.append(step[1])
     if state not in _MAY_END:
-        raise HuffmanError("a Huffman string is padded with something else than less than eight ones")
+        raise HuffmanError("a Huffman string has invalid padding")
     return b"".join(parts)
 
 

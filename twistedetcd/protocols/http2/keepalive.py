@@ -1,8 +1,7 @@
 """
-How long a connection lives: pings that a client may send, pings that we send, age and idleness.
+Connection keepalive: ping rate enforcement, outgoing pings, and limits on age and idle time.
 
-The rules are grpc-go's, since its clients are configured to match them (its documents A8 and A9).  No clock
-here: every method is told the time, in seconds.
+The rules match grpc-go's (gRFCs A8 and A9), which clients expect.  Callers pass the time in seconds.
 """
 
 from __future__ import annotations
@@ -12,26 +11,26 @@ from enum import Enum
 
 from twistedetcd.protocols.http2.framing import ConnectionFaultError, ErrorCode
 
-STRIKES_MAX = 2  # pings that come too early; one more ends the connection
-IDLE_PING_SECONDS_MIN = 7200.0  # between two pings while there is no call
-INTERVAL_SECONDS_MIN = 1.0  # between two pings of ours, whatever the policy says
-TOO_MANY_PINGS = "too_many_pings"  # clients that read this in a GOAWAY ping less often from then on
-AGE_SPREAD = 0.1  # ages differ by so much to either side, lest all clients come back at once
-_GOLDEN = 0.618033988749895  # its multiples, without their whole part, spread evenly over 0 to 1
+STRIKES_MAX = 2  # early pings tolerated before the connection is closed
+IDLE_PING_SECONDS_MIN = 7200.0  # minimum client ping interval without active calls
+INTERVAL_SECONDS_MIN = 1.0  # lower bound on the policy's ping interval
+TOO_MANY_PINGS = "too_many_pings"  # gRPC clients reduce their ping rate on this GOAWAY reason
+AGE_SPREAD = 0.1  # jitter on the maximum age, so that clients do not all reconnect at once
+_GOLDEN = 0.618033988749895  # the fractional parts of its multiples are evenly distributed
 
 
 @dataclass(frozen=True, slots=True)
 class KeepalivePolicy:
     """
-    What a server asks of its connections; all in seconds.
+    The keepalive settings of a connection.
 
     Attributes:
-        ping_min_seconds: Least time between two pings of a client that has calls.
-        interval_seconds: After so much silence we ping.
-        timeout_seconds: Silence after that ping which ends the connection.
-        idle_seconds: A connection without calls for so long is drained.
-        age_seconds: A connection this old is drained, give or take a tenth.
-        age_grace_seconds: Time its calls have then, before it is cut off.
+        ping_min_seconds: Minimum ping interval allowed for a client with active calls.
+        interval_seconds: Time without incoming data before a ping is sent.
+        timeout_seconds: Time to wait for data after that ping before closing the connection.
+        idle_seconds: Time without calls before the connection is drained.
+        age_seconds: Age at which the connection is drained, with 10% jitter.
+        age_grace_seconds: Time that calls may continue past that age before the connection is aborted.
     """
 
     ping_min_seconds: float = 300.0
@@ -44,10 +43,9 @@ class KeepalivePolicy:
 
 class PingStrikes:
     """
-    Counts the pings of a client that come too early.
+    Enforces a client's minimum ping interval.
 
-    Go's clients measure the bandwidth with a ping for each call that is answered, so a ping after an answer
-    of ours is forgiven, and so is what came before it.
+    Sending a response resets the count, because Go clients ping after responses to estimate bandwidth.
     """
 
     def __init__(self, ping_min_seconds: float) -> None:
@@ -57,15 +55,15 @@ class PingStrikes:
 
     def pinged(self, now: float, has_calls: bool, answered: bool) -> None:
         """
-        Judge a ping that came.
+        Record a ping from the client.
 
         Args:
-            now: The time.
+            now: The current time.
             has_calls: Whether any call is open.
-            answered: Whether HEADERS or DATA of ours went out since the last ping.
+            answered: Whether HEADERS or DATA were sent since the last ping.
 
         Raises:
-            ConnectionFaultError: It is the third that came too early.
+            ConnectionFaultError: More than `STRIKES_MAX` pings arrived too early.
         """
         last, self._last = self._last, now
         if answered:
@@ -79,12 +77,12 @@ class PingStrikes:
 
 
 class Verdict(Enum):
-    """What is to be done with a connection."""
+    """The action that the keepalive policy requires."""
 
-    KEEP = "nothing"
-    PING = "ask whether anybody is there"
-    DRAIN = "take no new calls, hang up after the last"
-    ABORT = "hang up now"
+    KEEP = "do nothing"
+    PING = "send a keepalive ping"
+    DRAIN = "refuse new calls and close after the last one"
+    ABORT = "close immediately"
 
 
 class Lifetime:
@@ -92,33 +90,33 @@ class Lifetime:
     Decides when to ping, drain or abort one connection.
 
     Args:
-        policy: The rules.
-        now: When it began.
-        number: Which of the server's connections it is; spreads the ages.
+        policy: The keepalive settings.
+        now: The time at which the connection opened.
+        number: The connection's sequence number, which determines its age jitter.
 
     Attributes:
-        heard_at: When the client last gave a sign of life; the owner sets it.
+        heard_at: The time of the peer's last activity, updated by the caller.
     """
 
     def __init__(self, policy: KeepalivePolicy, now: float, number: int = 0) -> None:
         self.heard_at = now
         self._policy = policy
-        self._asked_at: float | None = None
+        self._pinged_at: float | None = None
         self._idle_since: float | None = now
         spread = 1 + AGE_SPREAD * (2 * (number * _GOLDEN % 1) - 1)
         self._old_at = None if policy.age_seconds is None else now + policy.age_seconds * spread
         self._drained = False
 
     def check(self, now: float, has_calls: bool) -> Verdict:
-        """Return what to do now; the owner calls this from time to time, and does it."""
+        """Return the action that the caller must take now.  Call this periodically, or at `due_at`."""
         policy = self._policy
-        if self._asked_at is not None:
-            if self.heard_at >= self._asked_at:
-                self._asked_at = None
-            elif now - self._asked_at >= policy.timeout_seconds:
+        if self._pinged_at is not None:
+            if self.heard_at >= self._pinged_at:
+                self._pinged_at = None
+            elif now - self._pinged_at >= policy.timeout_seconds:
                 return Verdict.ABORT
         elif now - self.heard_at >= max(policy.interval_seconds, INTERVAL_SECONDS_MIN):
-            self._asked_at = now
+            self._pinged_at = now
             return Verdict.PING
         if has_calls:
             self._idle_since = None
@@ -128,12 +126,12 @@ class Lifetime:
 
     @property
     def due_at(self) -> float:
-        """When `check` may want something next, if nothing is heard and no call begins or ends."""
+        """The time at which `check` is next needed, if no data arrives and no call starts or ends."""
         policy = self._policy
-        if self._asked_at is None:
+        if self._pinged_at is None:
             due = [self.heard_at + max(policy.interval_seconds, INTERVAL_SECONDS_MIN)]
         else:
-            due = [self._asked_at + policy.timeout_seconds]
+            due = [self._pinged_at + policy.timeout_seconds]
         if self._old_at is not None:
             if not self._drained:
                 due.append(self._old_at)

@@ -1,10 +1,8 @@
 """
-Makes requests of header blocks, and remembers them.
+Decoding and caching of request header blocks, the most expensive part of receiving a request.
 
-There are two caches, since making a request costs more than all else that is done for it.  By *block*: the
-same octets mean the same while the dynamic table does not change.  By *fields*: the same fields are the same
-request, whatever the table.  One field may be left out of that comparison, since a deadline differs from call
-to call.
+One cache is keyed by the encoded block, and is valid until the HPACK dynamic table changes.  The other is
+keyed by the decoded fields, optionally without one that varies per call, such as the deadline.
 """
 
 from __future__ import annotations
@@ -28,17 +26,17 @@ from twistedetcd.protocols.http2.hpack import Decoder, Header, HeaderBlockError,
 Interpret = Callable[[list[Header]], Any]
 InterpretVarying = Callable[[bytes], Any]
 Extra = tuple[int | None, Any]
-"""The content-length, and what was made of the field that varies."""
+"""A request's content-length and the interpreted value of its varying header."""
 
 
 class RequestReader:
     """
-    The requests of one connection.
+    The request header decoder and caches of one connection.
 
     Args:
-        interpret: Makes a request of a valid header list; the request must be immutable.
-        varying: The name of a field that is kept from ``interpret``.
-        interpret_varying: Called with the value of that field.
+        interpret: Converts a valid header list to an immutable request.
+        varying: The name of a header that is not passed to ``interpret``.
+        interpret_varying: Converts that header's value.
     """
 
     def __init__(
@@ -48,9 +46,9 @@ class RequestReader:
         interpret_varying: InterpretVarying | None = None,
     ) -> None:
         self.by_block: dict[bytes, Any] = {}
-        """The requests of blocks that need not be decoded."""
+        """Cached requests, by encoded header block."""
         self.extras: dict[bytes, Extra] = {}
-        """The `Extra` of those of these blocks that have one."""
+        """The `Extra` of each cached block that has one."""
         self._block_bytes = 0
         self._last_fields: list[Header] | None = None
         self._last: tuple[Any, int | None] = (None, None)
@@ -62,7 +60,7 @@ class RequestReader:
         self._interpret_varying = interpret_varying
 
     def request(self, stream_id: int, block: bytes) -> tuple[Any, Extra | None]:
-        """As `read`, but the block may be in ``by_block``."""
+        """Return a block's request from the cache, or else decode it with `read`."""
         request = self.by_block.get(block)
         return self.read(stream_id, block) if request is None else (request, self.extras.get(block))
 
@@ -75,7 +73,7 @@ class RequestReader:
 
         Raises:
             ConnectionFaultError: The block cannot be decoded.
-            StreamFaultError: It is no valid request.
+            StreamFaultError: The headers are not a valid request.
         """
         headers = self._decode(stream_id, block)
         varied = None
@@ -89,7 +87,7 @@ class RequestReader:
         request, length = self._last
         extra = None if length is None and varied is None else (length, varied)
         if not self._decoder.touched and len(headers) <= REMEMBERED_FIELDS_MAX:
-            self._remember_block(block, request, extra)
+            self._cache_block(block, request, extra)
         return request, extra
 
     @staticmethod
@@ -100,7 +98,7 @@ class RequestReader:
         return value
 
     def _known(self, stream_id: int, headers: list[Header]) -> tuple[Any, int | None]:
-        """The request of a header list, and its content-length."""
+        """Return the request and content-length for a header list, validating it on a cache miss."""
         fields = tuple(headers)
         known = self._by_fields.get(fields)
         if known is None:
@@ -108,12 +106,12 @@ class RequestReader:
             if problem:
                 raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, problem)
             known = self._interpret(headers), content_length(headers)
-            self._remember_fields(fields, known)
+            self._cache_fields(fields, known)
         return known
 
     def read_trailers(self, stream_id: int, block: bytes) -> list[Header]:
         """
-        Decode a block that is no request; even if it is then ignored, the dynamic table must follow.
+        Decode trailers.  Even ignored trailers must be decoded, to keep the dynamic table in sync.
 
         Raises:
             ConnectionFaultError: The block cannot be decoded.
@@ -122,7 +120,7 @@ class RequestReader:
         return self._decode(stream_id, block)
 
     def _cut_varying(self, headers: list[Header]) -> bytes | None:
-        """Take the field that varies out of a list, unless a pseudo-header follows it: that is malformed."""
+        """Remove and return the varying header; leave it for validation to reject if it is misplaced."""
         varying = self._varying
         for at in range(len(headers) - 1, -1, -1):  # most clients send it near the end
             name, value = headers[at]
@@ -145,23 +143,23 @@ class RequestReader:
             ) from error
         finally:
             if decoder.touched and self.by_block:  # the same octets would now mean something else
-                self._forget_blocks()
+                self._clear_blocks()
 
-    def _remember_block(self, block: bytes, request: Any, extra: Extra | None) -> None:
+    def _cache_block(self, block: bytes, request: Any, extra: Extra | None) -> None:
         self._block_bytes += len(block)
         if len(self.by_block) == REMEMBERED_BLOCKS_MAX or self._block_bytes > REMEMBERED_BYTES_MAX:
-            self._forget_blocks()  # full of blocks that did not come again
+            self._clear_blocks()
             self._block_bytes = len(block)
         self.by_block[block] = request
         if extra is not None:
             self.extras[block] = extra
 
-    def _forget_blocks(self) -> None:
+    def _clear_blocks(self) -> None:
         self.by_block.clear()
         self.extras.clear()
         self._block_bytes = 0
 
-    def _remember_fields(self, fields: tuple[Header, ...], known: tuple[Any, int | None]) -> None:
+    def _cache_fields(self, fields: tuple[Header, ...], known: tuple[Any, int | None]) -> None:
         size = sum([len(name) + len(value) for name, value in fields])
         if len(fields) > REMEMBERED_FIELDS_MAX or size > REMEMBERED_BYTES_MAX:
             return

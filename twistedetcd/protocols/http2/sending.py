@@ -1,9 +1,9 @@
 """
-The sending half of an HTTP/2 connection: responses out, as fast as the peer's windows allow.
+The sending half of an HTTP/2 connection, with flow control.
 
-Most responses fit the windows and one DATA frame, and leave as constant parts around the body.  What does not
-fit waits on its stream; how much waits is counted, and above a limit new streams are refused: the peer must
-still be read, since its WINDOW_UPDATE is what lets the rest go.
+Most responses fit one DATA frame and are sent as precomputed fragments around the body.  Blocked data is
+queued per stream.  When too much is queued, new streams are refused; reading cannot be paused, because
+only the peer's WINDOW_UPDATE frames unblock the queues.
 """
 
 from __future__ import annotations
@@ -35,18 +35,18 @@ from twistedetcd.protocols.http2.framing import (
 )
 
 TURN_BYTES_MAX = 1 << 20
-"""Bytes of bodies in ``out``; the rest goes in later turns, so that other streams get their share."""
+"""Maximum body bytes in ``out``.  The rest waits for a later reactor turn, for fairness between streams."""
 _TABLE_SIZE_ZERO = b"\x20"  # RFC 7541, 6.3
 
 
 class Sender:
     """
-    What a connection sends, and its streams.
+    The output buffer and open streams of a connection.
 
-    A stream that is not in ``streams`` any more is over: sending on it does nothing.
+    Sending on a closed stream, which is no longer in ``streams``, does nothing.
 
     Args:
-        streams_max: New streams are refused while there are so many.
+        streams_max: The maximum number of concurrent streams.
     """
 
     def __init__(self, streams_max: int) -> None:
@@ -57,30 +57,28 @@ class Sender:
         self.out_bytes = 0
         """Body bytes in ``out``, without those of small responses."""
         self.drain_begun = False
-        """Whether the peer was told to begin no new streams."""
+        """Whether a graceful GOAWAY has been sent."""
         self.draining = False
         """Whether new streams are refused."""
         self.answered = False
-        """Whether HEADERS or DATA went out since this was set to false."""
-        self._ready: OrderedDict[int, Any] = OrderedDict()  # streams that wait for the connection only
+        """Whether HEADERS or DATA were sent since this flag was last cleared."""
+        self._ready: OrderedDict[int, Any] = OrderedDict()  # blocked only at the connection level
         self.send_window = DEFAULT_WINDOW
         self.waiting_bytes = 0
-        """Response bytes that wait for a window, and an overhead for each stream they wait on."""
+        """Queued response bytes, plus a fixed overhead for each blocked stream."""
         self.paced_bytes = 0
-        """
-        Those of responses that are made only as the peer reads them: no stream is refused for their sake.
-        """
+        """The part of ``waiting_bytes`` produced with backpressure, which never causes refusals."""
         self._streams_max = streams_max
         self._streams_allowed = streams_max  # 0 while no new stream may begin
         self._held = False
         self._table_update_due = False
 
     def send_headers(self, stream: Stream, block: bytes, end: bool = False) -> None:
-        """Send a header block of at most one frame; with ``end`` it is the response's last."""
+        """Send a header block that fits one frame, closing the stream if ``end`` is true."""
         if stream.id not in self.streams:
             return
         if self._table_update_due:
-            # The peer shrank a table that we never use, and wants to see that we know (RFC 9113, 4.3.1).
+            # A smaller table size must be acknowledged, although the table is unused (RFC 9113, 4.3.1).
             self._table_update_due = False
             block = _TABLE_SIZE_ZERO + block
         self.answered = stream.answered = True
@@ -90,12 +88,7 @@ class Sender:
             self._stop_peer(stream)
 
     def send_data(self, stream: Stream, *parts: bytes) -> int:
-        """
-        Send a part of the body, in one piece or several, as windows allow, keeping the rest.
-
-        Returns:
-            How many bytes of this stream now wait for the peer.
-        """
+        """Send body data as far as flow control allows, and return the bytes left queued on the stream."""
         if stream.id not in self.streams:
             return 0
         queue = stream.queue
@@ -108,7 +101,7 @@ class Sender:
                 and not self._held
                 and self.out_bytes < TURN_BYTES_MAX
             ):
-                # A small message of a long stream fits: it need not be queued.
+                # Fast path: a small streaming message bypasses the queue.
                 stream.send_window -= size
                 self.send_window -= size
                 self.out_bytes += size
@@ -126,7 +119,7 @@ class Sender:
         return self._pump(stream, queue) if queue is not None else 0
 
     def send_trailers(self, stream: Stream, block: bytes) -> None:
-        """End the response, once all of its body went out."""
+        """End the response with trailers, after any queued data."""
         if stream.queue is None:
             self.send_headers(stream, block, end=True)
         else:
@@ -134,9 +127,9 @@ class Sender:
 
     def respond(self, stream: Stream, response: WholeResponse, prefix: bytes, body: bytes) -> None:
         """
-        Send a whole response: head, ``prefix`` and ``body`` as its data, trailers.
+        Send a complete response: headers, ``prefix`` and ``body`` as data, and trailers.
 
-        In the common case, room in both windows and one DATA frame, nothing is copied here.
+        Nothing is copied if the data fits one frame and both flow-control windows.
         """
         length = len(prefix) + len(body)
         if (
@@ -174,7 +167,7 @@ class Sender:
             self._stop_peer(stream)
 
     def respond_in_parts(self, stream: Stream, response: WholeResponse, *parts: bytes) -> None:
-        """As `respond`, with the data in pieces, none of which is copied before its turn comes."""
+        """Send a complete response from several body parts, without joining them first."""
         self.send_headers(stream, response.head)
         length = sum(map(len, parts))
         if (
@@ -192,7 +185,7 @@ class Sender:
         self.send_trailers(stream, response.trailers)
 
     def _send_frames(self, stream_id: bytes, parts: Iterable[bytes]) -> None:
-        """Send data, all of which may go now: parts side by side where they fit a frame, larger ones cut."""
+        """Pack parts into DATA frames, splitting large ones.  The caller has checked flow control."""
         out = self.out
         start, room = len(out), FRAME_BYTES_MAX  # of the frame that is being filled
         out += (b"", stream_id)
@@ -213,24 +206,24 @@ class Sender:
         out[start] = data_start(FRAME_BYTES_MAX - room)
 
     def reset(self, stream: Stream, code: ErrorCode) -> None:
-        """Give a stream up."""
+        """Close a stream with RST_STREAM."""
         if self._drop(stream.id) is not None:
             self.out.append(frame(RST_STREAM, 0, stream.id, int(code).to_bytes(4, "big")))
-            self._gave_up(stream.id)
+            self._record_reset(stream.id)
 
     def hold(self) -> None:
-        """Keep the bodies that `send_data` is given, as the transport does not take what went out before."""
+        """Queue all body data until `release`, because the transport's buffer is full."""
         self._held = True
 
     def release(self) -> list[Event]:
-        """Go on after `hold`, or after a turn's share; reports the streams that became WRITABLE."""
+        """Resume sending after `hold` or `TURN_BYTES_MAX`, and return the WRITABLE events."""
         events: list[Event] = []
         self._held = False
         self._resume_all(events)
         return events
 
     def _pump(self, stream: Stream, queue: SendQueue) -> int:
-        """Send what waits on a stream as far as the windows allow; returns the bytes left."""
+        """Send a stream's queued data as far as flow control allows, and return the bytes left."""
         while queue.parts and stream.send_window > 0 and self._may_send():
             self._send_frame(stream, queue)
         if queue.parts and stream.send_window > 0:
@@ -238,7 +231,7 @@ class Sender:
         return queue.bytes
 
     def _may_send(self) -> bool:
-        """Whether the connection takes another DATA frame in this turn."""
+        """Return whether another DATA frame may be sent in this reactor turn."""
         return self.send_window > 0 and self.out_bytes < TURN_BYTES_MAX and not self._held
 
     def _send_frame(self, stream: Stream, queue: SendQueue) -> None:
@@ -272,11 +265,11 @@ class Sender:
 
     @property
     def ready(self) -> bool:
-        """Whether a stream could send more, as far as the peer is concerned."""
+        """Whether flow control allows any stream to send queued data."""
         return bool(self._ready) and self.send_window > 0
 
     def _drop(self, stream_id: int) -> Any:
-        """Forget a stream and what waits on it; returns it, or ``None`` if there is none."""
+        """Remove a stream and its queue; return the stream, or ``None`` if it is unknown."""
         stream = self.streams.pop(stream_id, None)
         if stream is not None and stream.queue is not None:
             self._count_waiting(-stream.queue.bytes, stream.paced)
@@ -285,15 +278,15 @@ class Sender:
             self._ready.pop(stream_id, None)
         return stream
 
-    def _gave_up(self, stream_id: int) -> None:
-        """Note a stream that ended here while the peer may still be sending on it."""
+    def _record_reset(self, stream_id: int) -> None:
+        """Record a locally reset stream, on which the peer may still be sending."""
         raise NotImplementedError
 
     def _stop_peer(self, stream: Stream) -> None:
         """Tell a peer that is still sending to stop, as the response is complete (RFC 9113, 8.1)."""
         if not stream.remote_closed:
             self.out.append(frame(RST_STREAM, 0, stream.id, int(ErrorCode.NO_ERROR).to_bytes(4, "big")))
-            self._gave_up(stream.id)
+            self._record_reset(stream.id)
 
     def _count_waiting(self, change: int, paced: bool = False) -> None:
         self.waiting_bytes += change
