@@ -1,8 +1,4 @@
-"""
-logs: a member's log lines as etcd writes them, JSON or text, from ``--log-level`` up.
-
-It turns Twisted's events into lines; ``tap.py`` decides whether it is used at all.
-"""
+"""Formatting of Twisted log events as etcd's JSON or console log lines, filtered by ``--log-level``."""
 
 from __future__ import annotations
 
@@ -37,16 +33,14 @@ _LEVELS = {
     "panic": LogLevel.critical,
     "fatal": LogLevel.critical,
 }
-_SAID = {"critical": "fatal"}  # the member stops
-_FAILED = {"critical": "error"}  # Twisted calls every failure critical, but the member lives on
-_TWISTED = "twisted"  # what it says of itself means nothing to an operator, unless something is wrong
+_FATAL = {"critical": "fatal"}  # an explicit critical event means that the member stops
+_FAILED = {"critical": "error"}  # Twisted logs every failure as critical, even a survivable one
+_TWISTED = "twisted"  # only its warnings and errors matter to operators
 _PORTS = re.compile(r".* starting on .*|\(.* Port .* Closed\)")
-"""What Twisted's ports say by the older kind of log, which has no names."""
+"""Twisted's port messages, matched by text because legacy log events have no namespace."""
 _PLUGIN_FINDER = os.path.join("twisted", "plugin.py")
 _NOT_FIELDS = {"format", "isError", "system", "time", "why"}  # what `twisted.python.log` adds to every event
-_CONTROLS = re.compile(
-    r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]"
-)  # but for tabs and line feeds
+_CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")  # except tab and newline
 
 
 @implementer(ILogObserver)
@@ -69,10 +63,9 @@ def as_json_line(event: LogEvent) -> str:
 
 def as_console_line(event: LogEvent) -> str:
     """
-    Format an event for people, as etcd does: the same, separated by tabs, with the fields in JSON.
+    Format an event in etcd's console format: tab-separated columns, then the fields as JSON.
 
-    What a client sent cannot look like a line of its own: control characters are escaped, and further lines
-    of a text begin with a tab.
+    To prevent log injection, control characters are escaped and continuation lines are indented.
     """
     head = _head(event)
     text = _CONTROLS.sub(lambda found: f"\\x{ord(found[0]):02x}", head["msg"]).replace("\n", "\n\t")
@@ -88,7 +81,7 @@ def _head(event: LogEvent) -> dict[str, str]:
         level = _FAILED.get(level, level)
     else:
         message = event.get(MESSAGE) or formatEvent(event)
-        level = (_FAILED if event.get("isError") else _SAID).get(level, level)
+        level = (_FAILED if event.get("isError") else _FATAL).get(level, level)
     return {
         "level": level,
         "ts": datetime.fromtimestamp(event["log_time"], UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ"),
@@ -98,9 +91,9 @@ def _head(event: LogEvent) -> dict[str, str]:
 
 
 def _fields(event: LogEvent) -> Iterator[tuple[str, object]]:
-    """What an event holds besides its text, under the names that etcd has."""
+    """Yield an event's structured fields, with hyphenated names as in etcd."""
     if event.get("log_namespace", "").startswith(_TWISTED + "."):
-        return  # they mean nothing to an operator; the message has them
+        return  # Twisted's own fields only repeat the message
     for name, value in event.items():
         if name.startswith("log_") or name in _NOT_FIELDS or name == MESSAGE:
             continue
@@ -111,7 +104,7 @@ def _fields(event: LogEvent) -> Iterator[tuple[str, object]]:
 
 @implementer(ILogFilterPredicate)
 class _WithoutPorts:
-    """Leaves out what ports say of themselves."""
+    """Filters out Twisted's messages about ports opening and closing."""
 
     def __call__(self, event: LogEvent) -> Any:
         legacy = event.get("log_namespace") == "log_legacy" and not event.get("isError")
@@ -122,35 +115,35 @@ class _WithoutPorts:
 @implementer(ILogObserver)
 class _PluginsOnce:
     """
-    Has one warning for each plugin that cannot be loaded.
+    Logs a single warning for each plugin that cannot be loaded.
 
-    Twisted reports it as an unhandled error, with a traceback, each time that any plugin is looked for.
+    Twisted would log an unhandled error with a traceback on every plugin lookup.
     """
 
     def __init__(self, following: ILogObserver) -> None:
         self._following = following
-        self._told: set[str] = set()
+        self._warned: set[str] = set()
 
     def __call__(self, event: LogEvent) -> None:
-        failure = event.get("failure")  # by the older kind of log
+        failure = event.get("failure")  # set by the legacy logging API
         frames = getattr(failure, "frames", [])
         if failure is None or not frames or not frames[0][1].endswith(_PLUGIN_FINDER):
             self._following(event)
             return
-        text = f"passed over a plugin that cannot be loaded, {frames[-1][1]}: {failure.getErrorMessage()}"
-        if text not in self._told:
-            self._told.add(text)
-            told = {"log_level": LogLevel.warn, "log_namespace": "twisted.plugin", MESSAGE: text}
-            self._following({"log_time": event["log_time"], **told})
+        text = f"skipped a plugin that cannot be loaded, {frames[-1][1]}: {failure.getErrorMessage()}"
+        if text not in self._warned:
+            self._warned.add(text)
+            warning = {"log_level": LogLevel.warn, "log_namespace": "twisted.plugin", MESSAGE: text}
+            self._following({"log_time": event["log_time"], **warning})
 
 
 def observer(out: TextIO, level: str, log_format: str) -> ILogObserver:
     """
-    Make a log observer for the whole process.
+    Return a log observer for the whole process.
 
     Args:
-        out: Gets the lines; flushed after each.
-        level: One of etcd's names, ``debug`` to ``fatal``.
+        out: The output stream, flushed after each line.
+        level: The minimum level, ``debug`` to ``fatal``.
         log_format: ``json`` or ``console``.
     """
     lines = _Lines(out, log_format == "json")

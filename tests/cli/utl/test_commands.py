@@ -276,11 +276,11 @@ class EngineTests(UtlCase):
             return
         data_dir = f"--data-dir={self.directory}"
         self.assertIn(
-            "is of the backend lmdb, not memory", self.refused("convert", data_dir, "--from=memory", "--to=x")
+            "uses the backend lmdb, not memory", self.refused("convert", data_dir, "--from=memory", "--to=x")
         )
-        self.assertIn("is of the backend lmdb already", self.refused("convert", data_dir, "--to=lmdb"))
+        self.assertIn("already uses the backend lmdb", self.refused("convert", data_dir, "--to=lmdb"))
         self.assertIn("unknown backend 'x'", self.refused("convert", data_dir, "--to=x"))
-        self.assertIn("keeps nothing", self.refused("convert", data_dir, "--to=memory"))
+        self.assertIn("is not durable", self.refused("convert", data_dir, "--to=memory"))
         for old, new in (("lmdb", "berkeleydb"), ("berkeleydb", "lmdb")):
             self.done("convert", data_dir, f"--from={old}", f"--to={new}")
             etcd = yield self.started(f"--backend={new}")
@@ -365,7 +365,7 @@ class KilledTests(UtlCase):
         shutil.copytree(self.directory, copy)
         status, _, told = self.run_line("export", f"{copy}.1", f"--data-dir={copy}")
         self.assertEqual(0, status)
-        self.assertRegex(told, "^[3-9] later changes are in the log alone; once")
+        self.assertRegex(told, "^[3-9] later changes are only in the WAL; start")
         for segment in os.listdir(f"{copy}/member/wal"):
             with open(f"{copy}/member/wal/{segment}", "r+b") as file:
                 file.write(b"\xff" * 100)
@@ -373,7 +373,7 @@ class KilledTests(UtlCase):
         self.assertIn("cannot be read", told)
         shutil.rmtree(f"{copy}/member/wal")
         _, _, told = self.run_line("export", f"{copy}.3", f"--data-dir={copy}")
-        self.assertIn("There is no log in", told)
+        self.assertIn("There is no WAL in", told)
         yield etcd.stopService()
         self.done("export", f"{copy}.4", f"--data-dir={self.directory}")
 

@@ -1,13 +1,10 @@
 """
-utl: ``twistedetcdutl``, for stores that no member uses: look into, restore, convert, carry from etcd and
-back.
+``twistedetcdutl``: an ``etcdutl``-compatible tool for snapshots and the data of stopped members.
 
-- ``main``: the command line; ``commands``: what there is; ``printing``: how results are written;
-- ``stores``: finds the store at a path, whatever engine or file has it; ``status`` looks into it;
-- ``members``: writes a member's directory, aside and then at once; ``restoring``, ``carrying``: what goes in;
-- ``logs``: shows a log; ``recovering``: makes a cluster of one member that is left.
+- ``main``: entry point; ``commands``: commands and flags; ``printing``: output formats.
+- ``stores``, ``status``, ``logs``: read-only inspection of databases and WALs.
+- ``members``, ``staging``: atomic creation of a data directory.
+- ``restore``, ``convert``, ``live_import``, ``recover``: restore, migration and disaster recovery.
 
-Yours to change: add a command.
-With care: the words and exit statuses; scripts know those of ``etcdutl``.
-Never: a change to what is read.
+Output and exit statuses match ``etcdutl``, because scripts depend on them.  Source files are never modified.
 """

@@ -1,4 +1,4 @@
-"""Carries stores from one engine to another, and members from etcd and back."""
+"""Conversion of databases between backends, and offline import from and export to etcd."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import fcntl
 import json
 import os
 from collections.abc import Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, closing, nullcontext
 from hashlib import sha256
 from typing import Any
 
@@ -16,7 +16,7 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 from twistedetcd.cli.progress import Progress
 from twistedetcd.cli.utl.members import check_keeps, new_member
 from twistedetcd.cli.utl.staging import locked
-from twistedetcd.cli.utl.stores import check_there, image_at, snap_directory, store_at
+from twistedetcd.cli.utl.stores import check_there, image_at, own_store, snap_directory, store_at
 from twistedetcd.errors import MemberError, WALSnapshotError
 from twistedetcd.files.local import LocalFiles, ReadOnlyFiles, naming
 from twistedetcd.interfaces import IBackend, IReadTransaction, Recovered
@@ -33,39 +33,33 @@ from twistedetcd.wal.reading import verify, vouched_snapshots
 from twistedetcd.wire import decode_metadata
 
 OLDEST, NEWEST = "3.5", "3.6"
-"""The versions of etcd whose stores differ, as far as `migrate` knows."""
+"""The storage versions that `migrate` supports."""
 _PIECE_BYTES = 1 << 20
 
 
 def defragment(data_dir: str) -> None:
-    """Copy a member's store into a new engine of the same kind."""
-    directory = snap_directory(data_dir)
-    used = engine_of(directory)
-    if used is None:
-        raise MemberError(f"{data_dir} is the directory of an etcd: defragment it by etcdutl")
+    """Rewrite a stopped member's database without its free pages."""
+    directory, used = own_store(data_dir, "defragment it with etcdutl")
     _replace(used.name, used.name, directory)
 
 
 def convert(data_dir: str, old: str, new: str) -> None:
     """
-    Move a member's store into another engine.
+    Convert a member's database to another backend.
 
     Args:
-        data_dir: The member's; it must not run.
-        old: The name of the engine that it has, as a check; empty for any.
-        new: As ``--backend``.
+        data_dir: The data directory of a stopped member.
+        old: The expected current backend; empty to accept any.
+        new: The new backend, in the syntax of ``--backend``.
 
     Raises:
-        MemberError: It has another engine, or already that one, or is in use.
+        MemberError: The current backend is not ``old`` or is already ``new``, or the database is in use.
     """
-    directory = snap_directory(data_dir)
-    used = engine_of(directory)
-    if used is None:
-        raise MemberError(f"{data_dir} is the directory of an etcd: use `import`")
+    directory, used = own_store(data_dir, "use `import`")
     if old and old != used.name:
-        raise MemberError(f"the store in {directory} is of the backend {used.name}, not {old}")
+        raise MemberError(f"the database in {directory} uses the backend {used.name}, not {old}")
     if new.partition(":")[0] == used.name:
-        raise MemberError(f"the store in {directory} is of the backend {used.name} already")
+        raise MemberError(f"the database in {directory} already uses the backend {used.name}")
     _replace(used.name, new, directory)
 
 
@@ -86,49 +80,40 @@ def _replace(old: str, new: str, directory: str) -> None:
 
 def migrate(data_dir: str, target: str, force: bool) -> None:
     """
-    Have a store be one of another version of etcd; such stores differ in a mark alone.
+    Set a database's storage version, which is the only difference between the supported formats.
 
     Args:
-        data_dir: The member's; it must not run.
-        target: Such as ``3.5``.
-        force: Whether a version is set that is not known.
+        data_dir: The data directory of a stopped member.
+        target: The version, such as ``3.5``.
+        force: Allow an unsupported version.
 
     Raises:
-        MemberError: The version is not known, or the store is in use.
+        MemberError: The version is unsupported, or the database is in use.
     """
     if target not in (OLDEST, NEWEST) and not force:
         raise MemberError(
             f"cannot create migration plan: version {json.dumps(target + '.0')} is not supported"
         )
-    directory = snap_directory(data_dir)
-    used = engine_of(directory)
-    if used is None:
-        raise MemberError(f"{data_dir} is the directory of an etcd: migrate it by etcdutl")
-    backend = open_backend(used.name, directory)
-    try:
+    directory, used = own_store(data_dir, "migrate it with etcdutl")
+    with closing(open_backend(used.name, directory)) as backend:
         is_marked = tuple(map(int, target.split("."))) >= (3, 6)
         mark = STORAGE_FORMAT if target == NEWEST else f"{target}.0".encode()
         backend.write({META: {STORAGE_VERSION: mark if is_marked else None}})
-    finally:
-        backend.close()
-
-
-# From etcd.
 
 
 def import_member(source: str, data_dir: str, spec: str, progress: Progress) -> None:
     """
-    Make a member of ours of a stopped etcd's data directory, with its ids, its store and its log.
+    Create a data directory from that of a stopped etcd, preserving its IDs, database and WAL.
 
     Args:
-        source: The etcd's data directory; it is only read.
-        data_dir: Where the member will be.
-        spec: As ``--backend``.
+        source: etcd's data directory, which is not modified.
+        data_dir: The data directory to create.
+        spec: The backend, in the syntax of ``--backend``.
         progress: See `Progress`.
 
     Raises:
         MemberError: The source is missing, damaged or in use, or the target is not empty.
-        OSError: The disk refused.
+        OSError: Disk I/O failed.
     """
     store, wal = os.path.join(source, "member", "snap", "db"), os.path.join(source, "member", "wal")
     check_there(store)
@@ -138,13 +123,10 @@ def import_member(source: str, data_dir: str, spec: str, progress: Progress) -> 
         with image_at(store) as image:
             last = recovered.entries[-1].index if recovered.entries else snapshot.index
             if image.consistent_index > last:
-                raise MemberError(f"the store {store} is ahead of the log in {wal}: part of that is lost")
-            backend = member.fill(spec, image, progress)
-            try:
-                _complete_mark(backend, image.consistent_index, snapshot, recovered.entries)
-            finally:
-                backend.close()
-        entries = [_in_our_form(entry) for entry in recovered.entries]
+                raise MemberError(f"the database {store} is ahead of the WAL in {wal}: entries are missing")
+            with closing(member.fill(spec, image, progress)) as backend:
+                _add_raft_state(backend, image.consistent_index, snapshot, recovered.entries)
+        entries = [_without_v2(entry) for entry in recovered.entries]
         member.write_log(decode_metadata(recovered.metadata), recovered.hard_state, snapshot, entries)
 
 
@@ -153,8 +135,8 @@ def _etcd_stopped(store: str) -> AbstractContextManager[None]:
     return locked(store, fcntl.LOCK_SH, f"{store} is in use by a running etcd: stop it first")
 
 
-def _complete_mark(backend: IBackend, index: int, snapshot: Snapshot, entries: Sequence[Entry]) -> None:
-    """Have a store of etcd 3.4 say who its members are at its last entry: there only the log does."""
+def _add_raft_state(backend: IBackend, index: int, snapshot: Snapshot, entries: Sequence[Entry]) -> None:
+    """Add the raft configuration and term to an etcd 3.4 database, which keeps them only in the WAL."""
     view = backend.read()
     known = view.get(META, CONF_STATE)
     view.close()
@@ -174,7 +156,7 @@ def _complete_mark(backend: IBackend, index: int, snapshot: Snapshot, entries: S
 
 
 def _read_log(wal: str, snap: str) -> tuple[Snapshot, Recovered]:
-    """Read a log from the newest snapshot on that it vouches for; nothing is changed."""
+    """Read a WAL, without modifying it, from the newest usable snapshot that it records."""
     files = ReadOnlyFiles()
     vouched = vouched_snapshots(files, wal)
     snapshots = SnapshotFiles(files, snap)
@@ -184,10 +166,10 @@ def _read_log(wal: str, snap: str) -> tuple[Snapshot, Recovered]:
             return snapshot, verify(files, wal, index, term)
         except (ValueError, WALSnapshotError) as error:
             reason = error
-    raise MemberError(f"no snapshot in {snap} is of use, and: {reason}")
+    raise MemberError(f"no usable snapshot in {snap}: {reason}")
 
 
-def _in_our_form(entry: Entry) -> Entry:
+def _without_v2(entry: Entry) -> Entry:
     """Translate a request to the v2 store, where members of etcd 3.5 and older publish their names."""
     if entry.type != EntryType.NORMAL or not entry.data:
         return entry
@@ -197,21 +179,23 @@ def _in_our_form(entry: Entry) -> Entry:
             return entry
     except DecodeError:
         pass
-    return entry._replace(data=_of_old_request(entry.data))
+    return entry._replace(data=_v2_to_v3(entry.data))
 
 
-def _of_old_request(data: bytes) -> bytes:
-    """The same wish as a request of now; nothing if it concerns no member's name and no cluster version."""
+def _v2_to_v3(data: bytes) -> bytes:
+    """Convert a v2 request for member attributes or the cluster version to v3; others become no-ops."""
     unknown: Any = UnknownFieldSet(EmptyResponse.FromString(data))
     fields = {field.field_number: field.data for field in unknown}
     path = fields.get(3, b"").decode().split("/")
     value = fields.get(4, b"").decode()
     request = InternalRaftRequest()
     if path[:3] == ["", "0", "members"] and path[-1] == "attributes":
-        said = json.loads(value)
+        attributes = json.loads(value)
         request.cluster_member_attr_set.member_ID = int(path[3], 16)
-        request.cluster_member_attr_set.member_attributes.name = said.get("name", "")
-        request.cluster_member_attr_set.member_attributes.client_urls.extend(said.get("clientURLs") or ())
+        request.cluster_member_attr_set.member_attributes.name = attributes.get("name", "")
+        request.cluster_member_attr_set.member_attributes.client_urls.extend(
+            attributes.get("clientURLs") or ()
+        )
     elif path == ["", "0", "version"]:
         request.cluster_version_set.ver = value
     else:
@@ -219,43 +203,40 @@ def _of_old_request(data: bytes) -> bytes:
     return request.SerializeToString()
 
 
-# To etcd.
-
-
 def export(data_dir: str, target: str, progress: Progress) -> int:
     """
     Write a snapshot of a stopped member, for ``etcdutl snapshot restore`` or ours.
 
     Args:
-        data_dir: The member's.
-        target: The file; it must not exist.
+        data_dir: The member's data directory.
+        target: The snapshot file to create.
         progress: See `Progress`.
 
     Returns:
-        The last entry of the log that is in it.
+        The raft index of the last entry applied to the snapshot.
 
     Raises:
-        MemberError: There is no store, or it is in use, or the file exists.
-        OSError: The disk refused.
+        MemberError: The database is missing or in use, or the target exists.
+        OSError: Disk I/O failed.
     """
     if os.path.exists(target):
         raise MemberError(f"{target} exists")
     check_there(os.path.dirname(os.path.abspath(target)))
     directory = snap_directory(data_dir)
-    aside = f"{target}.part"
+    temporary = f"{target}.part"
     is_etcd = engine_of(directory) is None
     source = os.path.join(directory, "db") if is_etcd else data_dir
     with _etcd_stopped(source) if is_etcd else nullcontext(), store_at(source) as found:
         view = found.backend.read()
         try:
-            _write_image(view, aside, progress)
-            os.rename(aside, target)
+            _write_image(view, temporary, progress)
+            os.rename(temporary, target)
             LocalFiles().sync_directory(os.path.dirname(os.path.abspath(target)))
             return read_mark(view.get)[0]
         finally:
             view.close()
-            if os.path.exists(aside):
-                os.remove(aside)
+            if os.path.exists(temporary):
+                os.remove(temporary)
 
 
 def _write_image(view: IReadTransaction, path: str, progress: Progress) -> None:

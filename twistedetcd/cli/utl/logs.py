@@ -1,4 +1,4 @@
-"""Shows what a log has, and checks it."""
+"""Read-only verification and listing of a WAL."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ from twistedetcd.wire import decode_metadata
 
 
 def log_directory(path: str) -> str:
-    """Return where the log is, given that or a member's data directory."""
+    """Return the WAL directory, given either that directory or a member's data directory."""
     inside = os.path.join(path, "member", "wal")
     return inside if os.path.isdir(inside) else path
 
 
 def verified(directory: str) -> list[str]:
     """
-    Read a whole log as a start would, and say what it has.
+    Verify a whole WAL as the server does at startup, and return the lines of a summary.
 
     Raises:
-        WALError: It is damaged; the text names file and offset.
-        OSError: The disk refused.
+        WALError: The WAL is corrupt; the message names the file and offset.
+        OSError: Disk I/O failed.
     """
     recovered = read_log(log_directory(directory), 0)
     identity, state = decode_metadata(recovered.metadata), recovered.hard_state
@@ -47,7 +47,7 @@ def verified(directory: str) -> list[str]:
 
 
 def dumped(directory: str, start: int) -> Iterator[str]:
-    """A line for each entry from ``start`` on: index, term, and what it asks for, without values."""
+    """Yield the index, term and request summary of each entry from ``start``, omitting values."""
     for entry in read_log(log_directory(directory), start).entries:
         if entry.index >= start:
             yield f"{entry.index}\t{entry.term}\t{_described(entry)}"
@@ -55,11 +55,11 @@ def dumped(directory: str, start: int) -> Iterator[str]:
 
 def read_log(directory: str, start: int) -> Recovered:
     """
-    Read a log from an entry on, or from the first snapshot after which it has all entries.
+    Read a WAL from index ``start``, or from the oldest snapshot after which it is complete.
 
     Raises:
-        WALError: It is damaged, or not there.
-        OSError: The disk refused.
+        WALError: The WAL is corrupt or missing.
+        OSError: Disk I/O failed.
     """
     check_there(directory)
     files = ReadOnlyFiles()
@@ -69,29 +69,23 @@ def read_log(directory: str, start: int) -> Recovered:
         try:
             return verify(files, directory, index, term)
         except (WALCorruptError, WALSnapshotError):
-            continue  # it may begin later: then the last one decides
+            continue  # older segments may have been purged; only the newest snapshot must be readable
     return verify(files, directory, *vouched[-1])
 
 
 def lacking(data_dir: str, applied: int) -> str:
-    """
-    Say what a member's log has that its store lacks; nothing if that is nothing.
-
-    Args:
-        data_dir: The member's.
-        applied: The last entry that the store has.
-    """
+    """Return a warning if a member's WAL may have changes after index ``applied``, else an empty string."""
     directory = os.path.join(data_dir, "member", "wal")
     if not os.path.isdir(directory):
-        return f"There is no log in {data_dir}: if the member was killed, its last changes may be missing."
+        return f"There is no WAL in {data_dir}: if the member was killed, its last changes may be missing."
     try:
         entries = read_log(directory, applied).entries
     except WALError as error:
-        return f"The log may have later changes, but cannot be read: {error}"
+        return f"The WAL may have later changes, but cannot be read: {error}"
     later = sum(entry.index > applied and bool(entry.data) for entry in entries)
     if not later:
         return ""
-    return f"{later} later changes are in the log alone; once the member has run again, its store has them."
+    return f"{later} later changes are only in the WAL; start and stop the member, then export again."
 
 
 def _described(entry: Entry) -> str:

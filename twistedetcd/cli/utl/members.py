@@ -31,7 +31,7 @@ class NewMember:
 
     Args:
         directory: The staging directory that will become ``member``.
-        wal_directory: Where its log is.
+        wal_directory: The directory to write the WAL to.
     """
 
     def __init__(self, directory: str, wal_directory: str) -> None:
@@ -43,14 +43,7 @@ class NewMember:
         os.makedirs(os.path.dirname(wal_directory), mode=0o700, exist_ok=True)
 
     def fill(self, spec: str, image: ImageFile, progress: Progress) -> IBackend:
-        """
-        Make an engine that has what an image has; the caller closes it.
-
-        Args:
-            spec: As for `open_backend`.
-            image: The store.
-            progress: See `Progress`.
-        """
+        """Create the backend that ``spec`` names and copy a snapshot into it.  The caller closes it."""
         backend = open_backend(spec, self.snap_directory)
         check_keeps(backend, spec)
         try:
@@ -65,13 +58,13 @@ class NewMember:
         self, identity: Metadata, state: HardState, snapshot: Snapshot, entries: Sequence[Entry]
     ) -> None:
         """
-        Write the log, and the snapshot that a start begins at.
+        Write the WAL and the raft snapshot from which the member will start.
 
         Args:
-            identity: The ids of the member and its cluster.
-            state: The hard state; it commits the snapshot.
-            snapshot: An empty one for none.
-            entries: Those up to the snapshot may be left out.
+            identity: The member and cluster IDs.
+            state: The hard state, whose commit index must cover the snapshot.
+            snapshot: The raft snapshot; empty if there is none.
+            entries: The raft entries.  Those covered by the snapshot are optional.
         """
         wal = SegmentedWAL.create(
             self._files,
@@ -91,32 +84,27 @@ class NewMember:
 
 
 def check_keeps(backend: IBackend, spec: str) -> None:
-    """
-    Check that an engine still has tomorrow what is written to it; close it if not.
-
-    Raises:
-        MemberError: It has not.
-    """
+    """Close the backend and raise `MemberError` if it is not durable."""
     if not backend.durable:
         backend.close()
-        raise MemberError(f"the backend {spec} keeps nothing when its process ends: the store would be lost")
+        raise MemberError(f"the backend {spec} is not durable: the data would be lost")
 
 
 @contextmanager
 def new_member(data_dir: str, wal_dir: str = "") -> Iterator[NewMember]:
     """
-    Write a data directory; it is there, whole and durable, once the context ends without an error.
+    Stage a data directory, and commit it atomically and durably if the context ends without an error.
 
     Raises:
-        MemberError: Something is in its place already.
-        OSError: The disk refused.
+        MemberError: The directory is not empty.
+        OSError: Disk I/O failed.
     """
     with staged(data_dir, wal_dir) as directories:
         yield NewMember(*directories)
 
 
 def _wait(done: Deferred[None]) -> None:
-    """Return, or raise, what a Deferred has that fires at once: nothing here runs in threads."""
+    """Raise the failure, if any, of a Deferred that has already fired."""
     results: list[Any] = []
     done.addBoth(results.append)
     [result] = results

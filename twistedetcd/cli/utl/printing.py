@@ -14,7 +14,7 @@ FORMATS = ("simple", "fields", "json", "protobuf", "table")
 
 
 def status_text(status: Status, form: str) -> str:
-    """What ``snapshot status`` prints."""
+    """Format the output of ``snapshot status``."""
     hashed, revision, keys, size, version = status
     return _text(
         form,
@@ -26,7 +26,7 @@ def status_text(status: Status, form: str) -> str:
 
 
 def hash_text(found: KeyValueHash, form: str) -> str:
-    """What ``hashkv`` prints."""
+    """Format the output of ``hashkv``."""
     hashed, compacted, revision = found
     return _text(
         form,

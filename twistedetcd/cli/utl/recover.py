@@ -1,4 +1,4 @@
-"""Makes a cluster of one member when the majority is lost: of the one whose log goes furthest."""
+"""Recovery from quorum loss: the member with the most up-to-date log becomes a single-member cluster."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ from typing import NamedTuple, cast
 from twisted.internet.defer import execute
 
 from twistedetcd.cli.utl.logs import read_log
-from twistedetcd.cli.utl.stores import snap_directory
+from twistedetcd.cli.utl.stores import own_store
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.config import parse
 from twistedetcd.errors import MemberError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import IOverlay
 from twistedetcd.server.bootstrap import read_mark
-from twistedetcd.startup.backend_selection import engine_of, open_backend, read_backend
+from twistedetcd.startup.backend_selection import open_backend, read_backend
 from twistedetcd.startup.disk import Disk
 from twistedetcd.wal.opening import LogOptions
 from twistedetcd.wire import decode_metadata
 
 
 class Survivor(NamedTuple):
-    """A member that is left, ordered by what it knows: a leader's log has to be the last of a majority's."""
+    """A surviving member.  Instances sort by how up to date their logs are, as in a raft election."""
 
     last_term: int
     last_index: int
@@ -37,15 +37,12 @@ class Survivor(NamedTuple):
 
 def look_at(data_dir: str) -> Survivor:
     """
-    Read how far a member is.
+    Read a stopped member's log position and cluster membership.
 
     Raises:
-        MemberError: It runs, or its log or its store is damaged or not there.
+        MemberError: The member is running, or its WAL or database is corrupt or missing.
     """
-    directory = snap_directory(data_dir)
-    used = engine_of(directory)
-    if used is None:
-        raise MemberError(f"{data_dir} is the directory of an etcd")
+    directory, used = own_store(data_dir)
     with read_backend(directory, used) as backend, closing(backend.read()) as view:
         applied, term, _ = read_mark(view.get)
         cluster = Cluster(cast(IOverlay, view))  # only read
@@ -54,7 +51,7 @@ def look_at(data_dir: str) -> Survivor:
     number = decode_metadata(recovered.metadata).node_id
     member = cluster.member(number)
     if member is None:
-        raise MemberError(f"{data_dir} is that of member {number:x}, which its cluster does not know")
+        raise MemberError(f"{data_dir} belongs to member {number:x}, which is not in its own member list")
     if recovered.entries:
         term, last = recovered.entries[-1].term, recovered.entries[-1].index
     else:
@@ -65,17 +62,17 @@ def look_at(data_dir: str) -> Survivor:
 
 def recover(data_dirs: Sequence[str], is_meant: bool) -> list[str]:
     """
-    Say which member knows most, and make it a cluster of its own.
+    Find the most up-to-date member and make it a single-member cluster.
 
     Args:
-        data_dirs: Those of the members that are left; none of them may run.
-        is_meant: Whether to do it; otherwise nothing is changed.
+        data_dirs: The data directories of the surviving members, which must be stopped.
+        is_meant: Perform the recovery; if false, this is a dry run.
 
     Returns:
-        What was found, and what is to be done next, line by line.
+        The lines of a report with each member's state and the next steps.
 
     Raises:
-        MemberError: One of them cannot be read, or they are of different clusters.
+        MemberError: A data directory cannot be read.
     """
     survivors = sorted(map(look_at, data_dirs), reverse=True)
     lines = [
@@ -84,25 +81,24 @@ def recover(data_dirs: Sequence[str], is_meant: bool) -> list[str]:
         for one in survivors
     ]
     best = survivors[0]
-    lost = ", ".join(f"{one.id:x} ({one.name})" for one in best.others) or "nobody"
+    lost = ", ".join(f"{one.id:x} ({one.name})" for one in best.others) or "removing any member"
     if not is_meant:
         return [
             *lines,
-            f"With --yes {best.directory} becomes a cluster of its own, without {lost}.",
-            "These must never run again, and what only they know is lost.  Nothing has been changed.",
+            f"With --yes {best.directory} becomes a single-member cluster, without {lost}.",
+            "Removed members must never restart; writes that only they have are lost.  Nothing was changed.",
         ]
     _force(best)
     return [
         *lines,
-        f"{best.directory} is a cluster of its own now, without {lost}.",
+        f"{best.directory} is now a single-member cluster, without {lost}.",
         "Start it as before, without --initial-cluster, and add new members with empty data directories.",
     ]
 
 
 def _force(survivor: Survivor) -> None:
-    """As a start with ``--force-new-cluster`` does, but without serving anybody."""
-    used = engine_of(snap_directory(survivor.directory))
-    assert used is not None, "it was read"
+    """Apply ``--force-new-cluster`` to the data directory without starting a server."""
+    _, used = own_store(survivor.directory)
     flags = [
         f"--name={survivor.member.name}",
         f"--data-dir={survivor.directory}",

@@ -1,4 +1,4 @@
-"""Makes a member of a new cluster from a snapshot; each member of that is made so, from the same one."""
+"""Snapshot restore.  Every member of the new cluster must be restored from the same snapshot."""
 
 from __future__ import annotations
 
@@ -39,18 +39,18 @@ _SECTOR_BYTES = 512
 @dataclass(frozen=True, kw_only=True)
 class Restoration:
     """
-    What to make of a snapshot.
+    The settings of a restored member.
 
     Attributes:
-        data_dir: Where the member will be; empty or not there.
-        wal_dir: Where its log will be, if not there.
-        name: Its name, one of those in ``initial_cluster``.
-        initial_cluster: As the flag.
-        initial_cluster_token: Likewise.
-        initial_advertise_peer_urls: Likewise.
-        backend: As ``--backend``.
-        skip_hash_check: Whether a file without a digest, or with a wrong one, is taken.
-        bump_revision: How much higher the revision will be, so that no client sees one again.
+        data_dir: The data directory to create; it must be empty or missing.
+        wal_dir: A separate WAL directory; empty for the default.
+        name: The member's name, which must appear in ``initial_cluster``.
+        initial_cluster: ``NAME=URL`` of every member, comma-separated.
+        initial_cluster_token: The token from which the new IDs are derived.
+        initial_advertise_peer_urls: The member's peer URLs, comma-separated.
+        backend: The backend, in the syntax of ``--backend``.
+        skip_hash_check: Accept a snapshot whose digest is missing or wrong.
+        bump_revision: The amount to add to the revision, so that clients never see it decrease.
     """
 
     data_dir: str
@@ -71,17 +71,17 @@ def restore(
     then: Callable[[IBackend], None] = lambda backend: None,
 ) -> None:
     """
-    Make the member.
+    Create a data directory from a snapshot.
 
     Args:
-        path: The snapshot.
-        wanted: The member.
+        path: The snapshot file.
+        wanted: The new member's settings.
         progress: See `Progress`.
-        then: Called with the store once it has what the snapshot has, to write more to it.
+        then: Called with the backend after the snapshot is copied, to write further data.
 
     Raises:
-        MemberError: The snapshot cannot be used, the flags do not fit together, or something is in the way.
-        OSError: The disk refused.
+        MemberError: The snapshot is unusable, the settings conflict, or the directory is not empty.
+        OSError: Disk I/O failed.
     """
     _membership(wanted)  # Bad flags are reported before any file is touched.
     check_there(path)
@@ -100,24 +100,26 @@ def restore_into(
     member: NewMember, path: str, wanted: Restoration, progress: Progress, then: Callable[[IBackend], None]
 ) -> None:
     """Restore a snapshot into a staged member; the other arguments are those of `restore`."""
-    entrance = _membership(wanted)
+    membership = _membership(wanted)
     if not wanted.skip_hash_check:
         check_digest(path)
     with image_at(path) as image:
         backend = member.fill(wanted.backend, image, progress)
     try:
         then(backend)
-        entries = _founding_entries(entrance)
-        _change(backend, entrance, len(entries), wanted.bump_revision)
+        entries = _bootstrap_entries(membership)
+        _change(backend, membership, len(entries), wanted.bump_revision)
         view = backend.read()
         version = (view.get(CLUSTER, CLUSTER_VERSION) or b"").decode()
         view.close()
     finally:
         backend.close()
-    voters = tuple(one.id for one in entrance.members)
-    snapshot = Snapshot(len(entries), 1, ConfState(voters), encode_membership(entrance.members, (), version))
+    voters = tuple(one.id for one in membership.members)
+    snapshot = Snapshot(
+        len(entries), 1, ConfState(voters), encode_membership(membership.members, (), version)
+    )
     member.write_log(
-        Metadata(entrance.ourselves.id, entrance.cluster_id),
+        Metadata(membership.ourselves.id, membership.cluster_id),
         HardState(1, voters[0], len(entries)),
         snapshot,
         entries,
@@ -134,12 +136,12 @@ def check_digest(path: str) -> None:
     Check the SHA-256 at the end of a snapshot.
 
     Raises:
-        MemberError: There is none, or it is that of other bytes.
-        OSError: The disk refused.
+        MemberError: The digest is missing or does not match.
+        OSError: Disk I/O failed.
     """
     size = os.path.getsize(path)
     if not has_digest(path):
-        with image_at(path):  # or it says what is wrong with the file
+        with image_at(path):  # raises a more specific error for a corrupt file
             raise MemberError("snapshot missing hash but --skip-hash-check=false")
     digest = sha256()
     with open(path, "rb") as file:
@@ -161,17 +163,17 @@ def _listed(data: bytes) -> str:
     return f"[{' '.join(map(str, data))}]"
 
 
-def _founding_entries(entrance: JoinInfo) -> list[Entry]:
-    """One change for each founder, with which the logs of all of them begin."""
+def _bootstrap_entries(membership: JoinInfo) -> list[Entry]:
+    """Return the first entries of every member's log: one configuration change per initial member."""
     entries = []
-    for index, founder in enumerate(entrance.members, 1):
-        kind, data = encode_change(ConfChange(0, ConfChangeType.ADD_NODE, founder.id, founder.to_json()))
+    for index, peer in enumerate(membership.members, 1):
+        kind, data = encode_change(ConfChange(0, ConfChangeType.ADD_NODE, peer.id, peer.to_json()))
         entries.append(Entry(1, index, data, kind))
     return entries
 
 
-def _change(backend: IBackend, entrance: JoinInfo, index: int, bump: int) -> None:
-    """Have the store be that of the new cluster."""
+def _change(backend: IBackend, membership: JoinInfo, index: int, bump: int) -> None:
+    """Replace the database's membership and raft position with those of the new cluster."""
     view = backend.read()
     try:
         members: dict[bytes, bytes | None] = dict.fromkeys(_keys(view, MEMBERS))
@@ -181,18 +183,18 @@ def _change(backend: IBackend, entrance: JoinInfo, index: int, bump: int) -> Non
         )
     finally:
         view.close()
-    members |= {b"%x" % founder.id: founder.to_json() for founder in entrance.members}
+    members |= {b"%x" % peer.id: peer.to_json() for peer in membership.members}
     meta: dict[bytes, bytes | None] = {
         CONSISTENT_INDEX: index.to_bytes(8, "big"),
         TERM: (1).to_bytes(8, "big"),
     }
     records: dict[bytes, bytes | None] = {}
     if bump:
-        # An empty record has the new revision; a compaction there lets no client ask for older ones.
+        # An empty record sets the new revision; compacting there makes older revisions unavailable.
         records[revisions.record_key(last + bump, 0)] = b""
         meta[SCHEDULED_COMPACT] = revisions.record_key(last + bump, 0)
-    links: dict[bytes, bytes | None] = {APPLIERS: None}  # the new members have not agreed on any
-    backend.write({MEMBERS: members, MEMBERS_REMOVED: removed, CLUSTER: links, META: meta, KEY: records})
+    cluster: dict[bytes, bytes | None] = {APPLIERS: None}  # the new members negotiate appliers again
+    backend.write({MEMBERS: members, MEMBERS_REMOVED: removed, CLUSTER: cluster, META: meta, KEY: records})
 
 
 def _keys(view: IReadTransaction, bucket: bytes) -> list[bytes]:

@@ -1,4 +1,4 @@
-"""Looks into a store: what ``etcdutl snapshot status`` and ``etcdutl hashkv`` say of it."""
+"""The database statistics and hashes reported by ``snapshot status`` and ``hashkv``."""
 
 from __future__ import annotations
 
@@ -18,29 +18,24 @@ from twistedetcd.util.checksum import crc32c
 from twistedetcd.util.work import finish
 
 _RECORD_BYTES = 17
-"""A longer record key is that of a deletion."""
+"""The length of a revision key.  A longer key marks a tombstone."""
 
 
 class Status(NamedTuple):
-    """What a store has."""
+    """A summary of a database."""
 
     hash: int
-    """Over all buckets, in order."""
+    """The CRC-32C of all buckets, in order."""
     revision: int
     keys: int
-    """Those that live."""
+    """The number of keys that are not deleted."""
     size_bytes: int
     version: str
-    """Of etcd, that the store is kept for; empty before 3.6."""
+    """The storage version; empty before etcd 3.6."""
 
 
 def status_of(found: Found) -> Status:
-    """
-    Read all of a store.
-
-    Raises:
-        BackendError: It is damaged.
-    """
+    """Scan and summarize a database, or raise `BackendError` if it is corrupt."""
     view = found.backend.read()
     crc = revision = 0
     alive: set[bytes] = set()
@@ -63,10 +58,10 @@ def status_of(found: Found) -> Status:
 
 def hash_of(found: Found, revision: int) -> KeyValueHash:
     """
-    Hash the keys up to a revision, 0 for the last one, as the members of a cluster do.
+    Hash the key history up to a revision (0 for the latest), as the HashKV RPC does.
 
     Raises:
-        EtcdError: The revision was compacted, or is yet to come, or the store is damaged.
+        EtcdError: The revision is compacted or in the future, or the database is corrupt.
     """
     pending = Pending(found.backend)
     try:

@@ -1,61 +1,32 @@
-"""Finds the store at a path: a snapshot, an etcd's file, or a directory of ours with whatever engine."""
+"""Read-only access to a database: a snapshot, etcd's bbolt file, or a data directory with any backend."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import NamedTuple
 
 from zope.interface import implementer
 
 from twistedetcd.errors import BackendError, MemberError
-from twistedetcd.interfaces import Batch, IBackend, IFile, IReadTransaction
+from twistedetcd.files.local import ReadOnlyFiles, naming
+from twistedetcd.interfaces import Batch, IBackend, IReadTransaction
 from twistedetcd.schema import IMAGE_BUCKETS
 from twistedetcd.snap.bbolt.reading import ImageFile
-from twistedetcd.startup.backend_selection import engine_of, read_backend
+from twistedetcd.startup.backend_selection import Used, engine_of, read_backend
 
 DIGEST_BYTES = 32
-"""A SHA-256 follows the pages of a snapshot's file; a file's own length is a multiple of 512."""
+"""The size of the SHA-256 appended to a snapshot, whose length is otherwise a multiple of 512."""
 
 
 class Found(NamedTuple):
-    """A store."""
+    """An open database."""
 
     backend: IBackend
     buckets: list[bytes]
-    """All that it has, ascending, empty ones included."""
+    """All bucket names in ascending order, including empty buckets."""
     size_bytes: int
-
-
-@implementer(IFile)
-class SourceFile:
-    """A file that is only read; see `IFile`."""
-
-    def __init__(self, path: str) -> None:
-        self.name = path
-        self._file = open(path, "rb", buffering=0)  # noqa: SIM115
-
-    def read(self, offset: int, length: int) -> bytes:
-        return os.pread(self._file.fileno(), length, offset)
-
-    def size(self) -> int:
-        return os.fstat(self._file.fileno()).st_size
-
-    def close(self) -> None:
-        self._file.close()
-
-    def write(self, offset: int, data: bytes) -> None:
-        raise OSError(f"{self.name} is only read")
-
-    def truncate(self, size: int) -> None:
-        raise OSError(f"{self.name} is only read")
-
-    def sync(self) -> None:
-        """Nothing was written."""
-
-    def lock(self) -> None:
-        """It does not change."""
 
 
 @implementer(IReadTransaction)
@@ -82,15 +53,15 @@ class _ImageView:
         return self._image.buckets
 
     def renew(self) -> None:
-        """It does not change."""
+        """A snapshot never changes."""
 
     def close(self) -> None:
-        """Nothing is kept."""
+        """The view holds no resources."""
 
 
 @implementer(IBackend)
 class ImageBackend:
-    """The image of a store as an engine that takes no writes."""
+    """A read-only backend over a database snapshot."""
 
     durable = True
 
@@ -101,7 +72,7 @@ class ImageBackend:
         return _ImageView(self._image)
 
     def write(self, batch: Batch) -> None:
-        raise BackendError("an image is not written to")
+        raise BackendError("a database snapshot is read-only")
 
     def size_bytes(self) -> int:
         return self._image.size_bytes
@@ -113,12 +84,7 @@ class ImageBackend:
 
 
 def check_there(path: str) -> None:
-    """
-    Check that something is at a path.
-
-    Raises:
-        MemberError: Nothing is, in the words of ``etcdutl``.
-    """
+    """Raise `MemberError`, with ``etcdutl``'s message, if a path does not exist."""
     try:
         os.stat(path)
     except OSError as error:
@@ -126,30 +92,33 @@ def check_there(path: str) -> None:
 
 
 def snap_directory(data_dir: str) -> str:
-    """
-    Return where a member's store is.
-
-    Raises:
-        MemberError: There is none; the path that is named is that of an etcd's.
-    """
+    """Return the directory of a member's database, or raise `MemberError` if there is no database."""
     directory = os.path.join(data_dir, "member", "snap")
     if engine_of(directory) is None:
         check_there(os.path.join(directory, "db"))
     return directory
 
 
+def own_store(data_dir: str, advice: str = "import it first") -> tuple[str, Used]:
+    """Return a database's directory and backend; raise `MemberError` with ``advice`` if etcd wrote it."""
+    directory = snap_directory(data_dir)
+    used = engine_of(directory)
+    if used is None:
+        raise MemberError(f"{data_dir} is an etcd data directory: {advice}")
+    return directory, used
+
+
 @contextmanager
 def store_at(path: str) -> Iterator[Found]:
     """
-    Open the store at a path.
+    Open the database at a path for reading.
 
     Args:
-        path: A file in etcd's format, a member's data directory, or its ``member/snap/db``, which is a file
-            with etcd alone.
+        path: A bbolt file, a data directory, or its ``member/snap/db``, even if only etcd has such a file.
 
     Raises:
-        MemberError: There is none, or it cannot be read, or a member uses it.
-        OSError: The disk refused.
+        MemberError: The database is missing, unreadable or in use.
+        OSError: Disk I/O failed.
     """
     directory = (
         os.path.dirname(path) if os.path.basename(path) == "db" else os.path.join(path, "member", "snap")
@@ -172,14 +141,13 @@ def store_at(path: str) -> Iterator[Found]:
 @contextmanager
 def image_at(path: str) -> Iterator[ImageFile]:
     """
-    Open a file in etcd's format.
+    Open a database file in etcd's bbolt format.
 
     Raises:
-        SnapshotImageError: It is none.
-        OSError: The disk refused.
+        SnapshotImageError: The file is not a valid database.
+        OSError: Disk I/O failed.
     """
-    file = SourceFile(path)
-    try:
-        yield ImageFile(file)
-    finally:
-        file.close()
+    with closing(ReadOnlyFiles().open(path)) as file:
+        with naming(path):
+            image = ImageFile(file)
+        yield image
