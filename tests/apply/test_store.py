@@ -20,7 +20,6 @@ from twistedetcd.pb.rpc_pb2 import (
     AlarmRequest,
     AlarmResponse,
     DowngradeResponse,
-    DowngradeVersionTestRequest,
     PutRequest,
     ResponseHeader,
 )
@@ -199,9 +198,9 @@ class OtherTests(StoreCase):
 
     def test_unknown_kind(self) -> None:
         """A kind that this version cannot carry out must stop the member, and says which it is."""
-        request = Request("downgrade_version_test", DowngradeVersionTestRequest())
+        request = Request("future_kind", None)
         error = self.assertRaises(ValueError, self.member.applier.apply, request, ENTRY)
-        self.assertIn("downgrade_version_test", str(error))
+        self.assertIn("future_kind", str(error))
 
 
 def _fields(item: object) -> tuple[object, ...]:

@@ -145,8 +145,8 @@ class CrashTests(SynchronousTestCase):
         wal.entries.append(Entry(last.term, last.index + 1, b"\xff\xff"))
         wal.hard_state = wal.hard_state._replace(commit=last.index + 1)
         after = Running(wal).start()
-        failure = self.failureResultOf(after.ready, ValueError)
-        self.assertEqual(
+        failure = self.failureResultOf(after.ready, MemberError)
+        self.assertIn(
             f"log entry {last.index + 1} holds no request that this version knows", failure.getErrorMessage()
         )
         self.assertEqual([], after.clock.getDelayedCalls())

@@ -11,7 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.apply.request import canonical
+from twistedetcd.apply.request import PARSER_LIMITS, canonical
 from twistedetcd.errors import (
     AuthOldRevisionError,
     BackendError,
@@ -143,7 +143,7 @@ def method(member: EtcdServer, request_class: type[Message], handle: Handler) ->
         except BackendError:
             _failed(call)
         except DecodeError as error:
-            call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
+            call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error} ({PARSER_LIMITS})")
 
     return Method(unary=unary)
 

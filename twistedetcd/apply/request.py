@@ -14,8 +14,9 @@ from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError, Message
 
-from twistedetcd.apply import irregular
-from twistedetcd.auth.store import Caller
+from twistedetcd.apply import etcd_entries, irregular
+from twistedetcd.auth.store import Caller, check_name
+from twistedetcd.pb import etcdserver_pb2
 from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest, RequestHeader
 from twistedetcd.pb.rpc_pb2 import PutRequest, TxnRequest
 from twistedetcd.util.varint import LOW, LOW_PARTS, SMALL, SMALL_VARINTS, varint
@@ -91,6 +92,12 @@ The capability of members that can raise and enforce an `ALARM`; not an entry ki
 
 Members of the first release treat every alarm entry as a query and would keep applying writes.
 """
+
+ETCD_TOKENS = "etcd_tokens"
+"""The capability to accept simple tokens in etcd's form, which ends in the index before the login's entry."""
+
+PARSER_LIMITS = "names must be valid UTF-8, and transactions may be nested at most 49 levels deep"
+"""What the protobuf library demands beyond etcd's parser."""
 
 TAGS = {
     name: varint(number << 3 | _DELIMITED) for name, number in _FIELDS.items() if name not in _NOT_REQUESTS
@@ -264,16 +271,39 @@ def decode(data: bytes) -> Request:
         header_end = _HEADER_AT + data[_HEADER_AT - 1]
         if header_end + 1 + len(size) == start and size == varint(len(data) - start):
             return Request(PUT, read_put(data[start:]))
-    internal = irregular.misread_put(data)
-    if internal is None:
-        try:
-            internal = InternalRaftRequest.FromString(data)
-        except DecodeError:
-            internal = irregular.parse_deeply_nested(data)
+    internal = _parse(data)
+    if internal.HasField("v2"):
+        internal = etcd_entries.from_v2(internal.v2)
     for field, message in internal.ListFields():
         if field.name not in _NOT_REQUESTS:
             return Request(field.name, message, internal.header.username, internal.header.auth_revision)
     raise ValueError("log entry without a request")
+
+
+def _parse(data: bytes) -> InternalRaftRequest:
+    if etcd_entries.is_bare_v2(data):
+        return InternalRaftRequest(v2=etcdserver_pb2.Request.FromString(data))
+    try:
+        return irregular.misread_put(data) or InternalRaftRequest.FromString(data)
+    except DecodeError:
+        return irregular.parse_deeply_nested(data)
+
+
+def is_from_etcd(data: bytes) -> bool:
+    """Return whether Go etcd encoded an entry. Its header comes first only in auth and cluster requests."""
+    number = request_id(data)
+    return not number or etcd_entries.is_etcd_id(number)
+
+
+def check_limits(kind: str, message: Any) -> None:
+    """
+    Check the limits that etcd does not have, before a request is proposed.
+
+    Raises:
+        NameTooLongError: The name of a new user or role is longer than a backend key may be.
+    """
+    if kind in (AUTH_USER_ADD, AUTH_ROLE_ADD):
+        check_name(message.name)
 
 
 def canonical_entry(data: bytes) -> bytes:
@@ -285,9 +315,13 @@ def canonical_entry(data: bytes) -> bytes:
     Raises:
         google.protobuf.message.DecodeError: The data is not an ``InternalRaftRequest``.
         ValueError: This version cannot apply the request, or the follower validated a different one.
+        NameTooLongError: Go members would store a name that this server cannot.
     """
     kind, message, username, auth_revision = decode(data)
     if type(message) is PlainPut:
+        return data
+    if is_from_etcd(data):
+        check_limits(kind, message)
         return data
     if kind not in SUPPORTED_KINDS:
         raise ValueError(f"unsupported request kind {kind}")

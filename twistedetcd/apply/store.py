@@ -10,14 +10,21 @@ from zope.interface import implementer
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply import responses, txn
+from twistedetcd.apply.etcd_entries import NO_EFFECT
 from twistedetcd.apply.ranges import interval_end
 from twistedetcd.apply.request import Put, Request
 from twistedetcd.apply.txn import Transaction, apart
-from twistedetcd.apply.users import CHANGES, log_in
+from twistedetcd.apply.users import CHANGES, etcd_password_hash, log_in
 from twistedetcd.auth.store import AuthStore
 from twistedetcd.cluster.alarms import Alarms
 from twistedetcd.cluster.members import Cluster
-from twistedetcd.errors import KeyNotFoundError, LeaseNotFoundError, UnknownActionError
+from twistedetcd.errors import (
+    KeyNotFoundError,
+    LeaseNotFoundError,
+    MemberError,
+    NameTooLongError,
+    UnknownActionError,
+)
 from twistedetcd.interfaces import IKV, IApplier, ILessor, IWriteView, Work
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import (
@@ -88,6 +95,8 @@ class StoreApplier:
         try:
             handler = self._handlers[request.kind]
         except KeyError:
+            if request.kind in NO_EFFECT:
+                return b""
             raise ValueError(f"this version cannot apply a request of kind {request.kind}") from None
         return handler(request.message, context)
 
@@ -195,7 +204,18 @@ class StoreApplier:
         return self._current_header(entry) + AlarmResponse(alarms=alarms).SerializeToString()
 
     def _change_users(self, change: Callable[[AuthStore, Any], None], request: Any, entry: Entry) -> bytes:
-        change(self._auth, request)
+        from_etcd = kinds.is_from_etcd(entry.data)
+        if from_etcd and hasattr(request, "hashedPassword"):
+            request.hashedPassword = etcd_password_hash(request.password, request.hashedPassword, entry.data)
+        try:
+            change(self._auth, request)
+        except NameTooLongError as error:
+            if not from_etcd:
+                raise  # release 0.1.0 logged such requests, and rejected them here
+            raise MemberError(
+                f"cannot apply log entry {entry.index}, which etcd committed ({error}); delete that user or "
+                "role through an etcd member, then replace this member"
+            ) from error
         return self._current_header(entry)  # these responses contain only a header
 
     def _authenticate(self, request: Any, entry: Entry) -> bytes:

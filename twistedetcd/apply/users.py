@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from base64 import b64decode
+import re
+from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
+from hashlib import sha256
 from typing import Any
+
+import bcrypt
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.auth.store import AuthStore
@@ -15,6 +19,26 @@ from twistedetcd.errors import (
     PermissionNotGivenError,
     UserNotFoundError,
 )
+
+_BASE64 = re.compile(r"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?").fullmatch
+_INVALID_HASH = "!"
+_PASSWORD_BYTES_MAX = 72  # bcrypt's limit
+
+
+def etcd_password_hash(password: str, hashed: str, entry: bytes = b"") -> str:
+    """
+    Return a ``hashedPassword`` that has the effect which etcd gives to a request's two password fields.
+
+    Go's base64 decoder skips line breaks, and is stricter than Python's about padding. etcd 3.4 logged plain
+    passwords; their salt is derived from ``entry``, so that all members compute the same hash.
+    """
+    if password and not hashed:
+        if len(password.encode()) > _PASSWORD_BYTES_MAX:
+            return _INVALID_HASH
+        salt = b"$2a$10$" + b64encode(sha256(entry).digest(), b"./")[:21] + b"."
+        return b64encode(bcrypt.hashpw(password.encode(), salt)).decode()
+    hashed = hashed.replace("\r", "").replace("\n", "")
+    return hashed if _BASE64(hashed) else _INVALID_HASH
 
 
 def _add_user(auth: AuthStore, request: Any) -> None:
@@ -83,6 +107,8 @@ def log_in(auth: AuthStore, request: Any, index: int) -> str:
         raise AuthFailedError from None
     if user.options.no_password:
         raise AuthFailedError
+    if not request.simple_token:
+        return ""  # etcd also logs the logins that yield a JWT
     token = f"{request.simple_token}.{index}"
     auth.sessions.begin(token, request.name)
     return token

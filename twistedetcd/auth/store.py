@@ -177,7 +177,7 @@ class AuthStore:
             raise UserEmptyError
         if name in self._users:
             raise UserAlreadyExistError
-        _check_length(name)
+        check_name(name)
         user = User(name=name.encode(), password=password)
         user.options.no_password = no_password
         self._write_user(user)
@@ -279,7 +279,7 @@ class AuthStore:
             raise RoleEmptyError
         if name in self._roles:
             raise RoleAlreadyExistError
-        _check_length(name)
+        check_name(name)
         self._write_role(Role(name=name.encode()))
         self._changed()
 
@@ -418,7 +418,8 @@ class AuthStore:
         return name in self._users and role in self._users[name].roles
 
 
-def _check_length(name: str) -> None:
+def check_name(name: str) -> None:
+    """Raise `NameTooLongError` if a user or role name exceeds `NAME_BYTES_MAX`."""
     if len(name.encode()) > NAME_BYTES_MAX:
         raise NameTooLongError
 

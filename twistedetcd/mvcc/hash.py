@@ -15,7 +15,7 @@ from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.index import Index
 from twistedetcd.mvcc.pending import Pending, PinnedRecords
 from twistedetcd.pb.kv_pb2 import KeyValue
-from twistedetcd.schema import IMAGE_BUCKETS, KEY, META
+from twistedetcd.schema import AUTH_REVISION, FIRST_AUTH_REVISION, IMAGE_BUCKETS, KEY, META
 from twistedetcd.util.checksum import crc32c
 from twistedetcd.util.work import SLICE_BYTES, SLICE_KEYS
 
@@ -72,7 +72,8 @@ def hash_others(pending: Pending, crc: int) -> Work[int]:
             while start is not None:
                 pairs = list(islice(pending.range(bucket, start, None), SLICE_KEYS))
                 for key, value in pairs:
-                    crc = crc32c(value, crc32c(key, crc))
+                    if key != AUTH_REVISION or value != FIRST_AUTH_REVISION:
+                        crc = crc32c(value, crc32c(key, crc))
                 start = pairs[-1][0] + b"\0" if len(pairs) == SLICE_KEYS else None
                 yield
     return crc

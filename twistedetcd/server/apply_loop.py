@@ -19,7 +19,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.request import Request
-from twistedetcd.errors import EtcdError, StoppedError
+from twistedetcd.errors import EtcdError, MemberError, StoppedError
 from twistedetcd.interfaces import IApplier, Work
 from twistedetcd.raft.errors import InvariantError
 from twistedetcd.raft.types import Entry
@@ -259,4 +259,7 @@ def _decoded(entry: Entry) -> Request:
     try:
         return kinds.decode(entry.data)
     except (DecodeError, ValueError) as error:
-        raise ValueError(f"log entry {entry.index} holds no request that this version knows") from error
+        raise MemberError(
+            f"log entry {entry.index} holds no request that this version knows; if a later release wrote it, "
+            f"upgrade this member; if etcd did ({kinds.PARSER_LIMITS}), replace this member"
+        ) from error

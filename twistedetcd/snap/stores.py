@@ -11,7 +11,8 @@ from collections.abc import Iterator
 from zope.interface import implementer
 
 from twistedetcd.errors import MemberError
-from twistedetcd.interfaces import IBackend, IFiles, IImage, IReadTransaction, Work
+from twistedetcd.interfaces import Batch, IBackend, IFiles, IImage, IReadTransaction, Work
+from twistedetcd.schema import AUTH, AUTH_REVISION, FIRST_AUTH_REVISION
 from twistedetcd.snap.bbolt.reading import ImageFile
 from twistedetcd.snap.bbolt.writing import Image, measure
 from twistedetcd.snap.images import ImageFiles, Receiving
@@ -19,6 +20,11 @@ from twistedetcd.snap.install import install, installing
 from twistedetcd.util.work import finish
 
 _ALL = 1 << 64  # an index above all others
+
+
+def required_by_etcd(view: IReadTransaction) -> Batch:
+    """Return what a snapshot must add to a store: etcd takes a missing auth revision for 0 instead of 1."""
+    return {} if view.get(AUTH, AUTH_REVISION) else {AUTH: {AUTH_REVISION: FIRST_AUTH_REVISION}}
 
 
 class Images:
@@ -56,7 +62,7 @@ class Images:
 
     def measure(self, view: IReadTransaction) -> Work[IImage]:
         """Prepare a database snapshot of ``view``.  Closing the snapshot closes the view."""
-        return Outgoing((yield from measure(view)), view)
+        return Outgoing((yield from measure(view, required_by_etcd(view))), view)
 
     def receive(self, index: int, bytes_max: int) -> Receiving:
         """Start receiving the database snapshot at ``index``."""

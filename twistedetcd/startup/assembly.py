@@ -82,6 +82,8 @@ from twistedetcd.startup.host import Host
 
 FIRST_IDS = 1 << 47  # bound on the first request id, leaving half of the range for counting up
 GRPC_OVERHEAD_BYTES = 512 * 1024  # how much larger than an entry a gRPC request may be
+FORWARDED_ENTRY_BYTES_MAX = 15 * 1024 * 1024
+"""The sender enforces its own --max-request-bytes; a leader drops only what a peer frame could not carry."""
 DEFAULT_QUOTA_BYTES = 2 * 1024**3
 
 
@@ -274,7 +276,7 @@ class Assembly:
         return chain
 
     def _peers(self, raft: RawNode, exchange: SnapshotTransfer) -> Peers:
-        cluster, bytes_max = self.disk.cluster, self._config.max_request_bytes
+        cluster, bytes_max = self.disk.cluster, max(FORWARDED_ENTRY_BYTES_MAX, self._config.max_request_bytes)
         return Peers(
             clock=self._host.clock,
             transport=self._host.transport,

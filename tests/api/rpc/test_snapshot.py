@@ -18,7 +18,7 @@ from twistedetcd.errors import (
 from twistedetcd.pb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from twistedetcd.protocols.grpc.server import Receiver
 from twistedetcd.snap.bbolt.writing import CHUNK_BYTES, measure
-from twistedetcd.snap.stores import Outgoing
+from twistedetcd.snap.stores import Outgoing, required_by_etcd
 from twistedetcd.util.work import finish
 
 SNAPSHOT = b"/etcdserverpb.Maintenance/Snapshot"
@@ -81,7 +81,7 @@ class SnapshotCase(APICase):
     def image(self) -> bytes:
         """The engine's content as a file."""
         view = self.running.backend.read()
-        data = b"".join(finish(measure(view)).chunks())
+        data = b"".join(finish(measure(view, required_by_etcd(view))).chunks())
         view.close()
         return data + hashlib.sha256(data).digest()
 

@@ -8,8 +8,7 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.apply.request import Encoder
 from twistedetcd.cluster.members import Member
 from twistedetcd.cluster.roster import Roster
-from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest
-from twistedetcd.pb.rpc_pb2 import AuthStatusRequest, PutRequest
+from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.raft.changebytes import encode_change
 from twistedetcd.raft.types import (
     ConfChange,
@@ -36,7 +35,7 @@ class VettingTests(SynchronousTestCase):
         """A request that this version carries out may be there; nothing else may."""
         put = Encoder(1).encode(kinds.PUT, PutRequest(key=b"k").SerializeToString())
         self.assertTrue(checked_proposal(Entry(0, 0, put), Roster()))
-        unknown = InternalRaftRequest(auth_status=AuthStatusRequest()).SerializeToString()
+        unknown = put[:3] + put[3 : 3 + put[2]] + b"\xfa\x7f\x00"
         for data in (b"", b"\xff\xff\xff\xff", b"\x08\x01", put[:-1], unknown):
             self.assertFalse(checked_proposal(Entry(0, 0, data), Roster()), data)
 

@@ -19,6 +19,7 @@ from twistedetcd.api.calls import answer, method
 from twistedetcd.api.security.access import Access
 from twistedetcd.api.security.passwords import Passwords, check_length
 from twistedetcd.apply import request as kinds
+from twistedetcd.apply.users import etcd_password_hash
 from twistedetcd.auth.store import ROOT, Caller
 from twistedetcd.errors import (
     AuthFailedError,
@@ -113,6 +114,7 @@ class AuthAPI:
 
     def _change(self, kind: str, call: ServerCall, raw: bytes, request: Any) -> None:
         """Propose an auth change. While auth is disabled, first check that all members support it."""
+        kinds.check_limits(kind, request)
         if self._auth.enabled:
             self._access.propose(kind, raw, request, call)
         else:
@@ -137,7 +139,8 @@ class AuthAPI:
         if request.password:
             self._hash_first(kinds.AUTH_USER_CHANGE_PASSWORD, call, request)
         else:
-            self._change(kinds.AUTH_USER_CHANGE_PASSWORD, call, raw, request)
+            request.hashedPassword = etcd_password_hash("", request.hashedPassword)
+            self._change(kinds.AUTH_USER_CHANGE_PASSWORD, call, request.SerializeToString(), request)
 
     def _hash_first(self, kind: str, call: ServerCall, request: Any) -> None:
         check_length(request.password)

@@ -7,6 +7,7 @@ Simple tokens are replicated, and each member tracks their idle time separately.
 from __future__ import annotations
 
 import os
+import re
 import secrets
 import string
 from collections.abc import Callable
@@ -32,7 +33,12 @@ KNOWN_MAX = 10_000  # size at which the cache of verified JWTs is cleared
 
 
 class SimpleTokens:
-    """Opaque tokens that expire after ``ttl_seconds`` unused. ``draw`` must be cryptographically secure."""
+    """
+    Opaque tokens that expire after ``ttl_seconds`` unused. ``draw`` must be cryptographically secure.
+
+    A session is named by a random prefix and the index of its entry, and release 0.1.0 issues that name as
+    the token. etcd's token has the index before. Both forms are accepted.
+    """
 
     def __init__(
         self, member: EtcdServer, ttl_seconds: float = 300.0, draw: Callable[[int], int] = secrets.randbelow
@@ -41,8 +47,8 @@ class SimpleTokens:
         self._draw = draw
         self._auth = member.auth
         self._ttl_seconds = ttl_seconds
-        self._callers: dict[str, Caller] = {}
-        """Callers by token, cached until users or roles change."""
+        self._callers: dict[str, tuple[Caller, str]] = {}
+        """Caller and session by token, cached until users or roles change."""
         self._used: set[str] = set()
         """Tokens used since the last expiry sweep."""
         self._until: dict[str, float] = {}
@@ -66,14 +72,15 @@ class SimpleTokens:
 
     def caller(self, token: str) -> Caller | None:
         """Return a token's user, if any, and refresh its TTL."""
-        caller = self._callers.get(token)
-        if caller is None:
-            name = self._auth.sessions.user_of.get(token)
-            if name is None:
+        known = self._callers.get(token)
+        if known is None:
+            user_of = self._auth.sessions.user_of
+            session = token if token in user_of else _shifted(token, 1)
+            if session not in user_of:
                 return None
-            caller = self._callers[token] = Caller(name, self._auth.revision)
-        self._used.add(token)
-        return caller
+            known = self._callers[token] = Caller(user_of[session], self._auth.revision), session
+        self._used.add(known[1])
+        return known[0]
 
     def _sweep(self) -> None:
         clock, sessions, until = self._member.clock, self._auth.sessions, self._until
@@ -87,6 +94,7 @@ class SimpleTokens:
             token = next(iter(until))
             del until[token]
             self._callers.pop(token, None)
+            self._callers.pop(_shifted(token, -1), None)
             sessions.forget(token)
 
     def log_in(self, name: str) -> Deferred[bytes]:
@@ -96,7 +104,22 @@ class SimpleTokens:
         request = InternalAuthenticateRequest(name=name, simple_token=drawn)
         answer = Reply()
         self._member.propose(kinds.AUTHENTICATE, request.SerializeToString(), request, answer)
-        return answer.done
+        return answer.done.addCallback(
+            lambda response: Deferred.fromCoroutine(self._in_common_form(response))
+        )
+
+    async def _in_common_form(self, encoded: bytes) -> bytes:
+        """Give the token etcd's form, unless a member of an earlier release would reject that."""
+        response = AuthenticateResponse.FromString(encoded)
+        if not await self._member.clustering.capabilities.is_lacking(kinds.ETCD_TOKENS):
+            response.token = _shifted(response.token, -1)
+        return response.SerializeToString()
+
+
+def _shifted(token: str, offset: int) -> str:
+    """Add an offset to a simple token's index; return a malformed token unchanged."""
+    parts = re.fullmatch(r"(.*)\.([1-9][0-9]{0,19})", token)
+    return token if parts is None else f"{parts[1]}.{int(parts[2]) + offset}"
 
 
 class SignedTokens:

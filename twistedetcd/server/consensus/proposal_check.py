@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from google.protobuf.message import DecodeError
+from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.roster import Roster
+from twistedetcd.errors import NameTooLongError
 from twistedetcd.raft.changebytes import decode_change
 from twistedetcd.raft.errors import ConfChangeError
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType
+
+_log = Logger()
 
 
 def checked_proposal(entry: Entry, roster: Roster) -> Entry | None:
@@ -30,6 +34,7 @@ def checked_proposal(entry: Entry, roster: Roster) -> Entry | None:
             return None  # members never propose joint changes, and the roster cannot apply them
         ConfChangeType(change.type)
         roster.refusal(change)
-    except (ConfChangeError, DecodeError, ValueError, RecursionError):
+    except (ConfChangeError, DecodeError, ValueError, RecursionError, NameTooLongError) as error:
+        _log.warn("dropped a forwarded proposal that this member cannot apply: {error}", error=str(error))
         return None
     return entry

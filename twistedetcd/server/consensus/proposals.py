@@ -168,7 +168,9 @@ class Proposals:
         for batch in _batches(queued, FORWARDED_BYTES):
             self._raft.propose(batch)
             for data in batch:
-                self._by_request_id[request_id(data)] = self._by_identity.pop(id(data))
+                proposal = self._by_identity.pop(id(data))
+                if proposal.waiter is not None:
+                    self._by_request_id[request_id(data)] = proposal
 
     def _propose_changes(self) -> None:
         changes, self._changes = self._changes, []

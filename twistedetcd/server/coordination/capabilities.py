@@ -34,7 +34,7 @@ LEARN_SECONDS = 2.0
 CAPABILITIES = "capabilities"
 """The peer RPC that returns a member's capabilities, separated by spaces."""
 
-_OURS = frozenset({*kinds.SUPPORTED_KINDS, kinds.ALARM_CHANGE})
+_OURS = frozenset({*kinds.SUPPORTED_KINDS, kinds.ALARM_CHANGE, kinds.ETCD_TOKENS})
 _SILENT = (
     "has never reported its release, and an earlier one would misapply this request: start it or remove it"
 )
@@ -73,6 +73,8 @@ class Capabilities:
         self._peers = peers
         self._save = saved.save
         self._known: dict[int, frozenset[str]] = {}
+        self._asked_on: dict[int, float | None] = {}
+        """For each member, when the connection was made on which it last replied."""
         self._timer: IDelayedCall | None = None
         try:
             lines = map(str.split, saved.content.decode().splitlines())
@@ -122,6 +124,15 @@ class Capabilities:
                 if known is not None and kind not in known:
                     raise NotCapableError(f"{_described(member)} {_EARLIER}")
 
+    async def is_lacking(self, capability: str) -> bool:
+        """Return whether a member is known to lack a capability. Asks only those that have reconnected."""
+        others = [member for member in self._cluster.members if member.id != self._id]
+        since = self._peers.active_since
+        await DeferredList(
+            [self._ask(one) for one in others if since(one.id) not in (None, self._asked_on.get(one.id))]
+        )
+        return any(capability not in self._known.get(member.id, _OURS) for member in others)
+
     def _is_current(self, member: Member) -> bool:
         return member.id == self._id or _OURS.issubset(self._known.get(member.id, ()))
 
@@ -136,7 +147,10 @@ class Capabilities:
         return names.addCallback(self._record, member.id)
 
     def _record(self, names: frozenset[str] | None, member: int) -> None:
-        if names is None or names == self._known.get(member):
+        if names is None:
+            return
+        self._asked_on[member] = self._peers.active_since(member)
+        if names == self._known.get(member):
             return
         self._known[member] = names
         lines = [

@@ -1,0 +1,142 @@
+"""A member applies whatever Go etcd can log, or stops with a message where it cannot follow."""
+
+from base64 import b64encode
+
+import bcrypt
+
+from tests.api.calls import APICase
+from tests.server.harness import MEMBER
+from twistedetcd.apply import request as kinds
+from twistedetcd.apply.etcd_entries import NO_EFFECT
+from twistedetcd.cluster.roster import Roster
+from twistedetcd.errors import NameTooLongError
+from twistedetcd.pb import rpc_pb2 as pb
+from twistedetcd.pb.etcdserver_pb2 import Request
+from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest
+from twistedetcd.raft.types import Entry
+from twistedetcd.server.consensus.proposal_check import checked_proposal
+from twistedetcd.util.varint import varint
+
+ETCD_ID = 0x694D << 48 | (1_798_000_000_000 % 2**40) << 8
+LONG_NAME = "n" * 501
+
+
+def of_etcd(**request):
+    return InternalRaftRequest(header={"ID": ETCD_ID}, **request).SerializeToString()
+
+
+def nested(depth):
+    raw = b"\x12\x05\x12\x03\n\x01k"
+    for tag in (b"\x22", b"\x12") * depth:
+        raw = tag + varint(len(raw)) + raw
+    return raw
+
+
+class EtcdEntryTests(APICase):
+    def commit(self, data):
+        """Commit an entry as if another member had proposed it; return why the member stopped, if it did."""
+        self.running.raft.propose([data])
+        self.running.node.flush()
+        return "".join(failure.getErrorMessage() for failure in self.running.failures)
+
+    def accept(self, data):
+        """Check that a leader appends the bytes unchanged and applies them."""
+        self.assertEqual(Entry(0, 0, data), checked_proposal(Entry(0, 0, data), Roster()))
+        index = self.member.applied_index
+        self.assertEqual(("", index + 1), (self.commit(data), self.member.applied_index))
+
+    def enable_authentication(self):
+        self.accept(of_etcd(auth_user_add={"name": "root", "password": "plain"}))
+        self.accept(of_etcd(auth_user_grant_role={"user": "root", "role": "root"}))
+        self.accept(of_etcd(auth_enable={}))
+
+    def test_reads(self):
+        """Logged reads and v2 key requests change nothing, even with a name that is not UTF-8."""
+        for kind in NO_EFFECT:
+            self.accept(of_etcd(**{kind: {}}))
+        self.accept(of_etcd(auth_user_get={"name": "??"}).replace(b"??", b"\xff\xff"))
+        for method in ("PUT", "POST", "DELETE", "QGET", "SYNC"):
+            self.accept(Request(ID=ETCD_ID, Method=method, Path="/1/key", Val="").SerializeToString())
+        self.assertEqual((1, 1), (self.member.store.revision, self.member.auth.revision))
+
+    def test_put(self):
+        """A put whose header comes last keeps its bytes, and with them the id that its sender waits for."""
+        self.accept(of_etcd(put={"key": b"k"}))
+        self.assertEqual(2, self.member.store.revision)
+
+    def test_v2(self):
+        """etcd 3.5 publishes attributes and the cluster version by v2 requests, bare or wrapped."""
+        for name, encode in (("3.5.0", Request.SerializeToString), ("3.6.0", lambda one: of_etcd(v2=one))):
+            value = f'{{"name":"{name}","clientURLs":["http://a:1"]}}'
+            self.accept(encode(Request(ID=ETCD_ID, Method="PUT", Path="/0/members/7/attributes", Val=value)))
+            self.accept(encode(Request(ID=ETCD_ID, Method="PUT", Path="/0/version", Val=name)))
+            member, version = self.member.cluster.member(MEMBER.id), self.member.cluster.version
+            self.assertEqual((name, ("http://a:1",), name), (member.name, member.client_urls, version))
+
+    def test_passwords(self):
+        """A plain password is hashed alike on every member, and base64 is read as Go reads it."""
+        hashes = set()
+        for _ in range(2):
+            self.setUp()
+            self.accept(of_etcd(auth_user_add={"name": "u", "password": "plain"}))
+            hashes.add(self.member.auth.user("u").password)
+        [hashed] = hashes
+        self.assertTrue(bcrypt.checkpw(b"plain", hashed))
+        for text in (b64encode(b"abc").decode() + "\n", b64encode(b"xyz").decode() + "="):
+            self.accept(of_etcd(auth_user_change_password={"name": "u", "hashedPassword": text}))
+            self.assertEqual(b"abc", self.member.auth.user("u").password)
+
+    def test_tokens(self):
+        """Tokens end in the index before their entry, the old form works too, and a JWT is no session."""
+        self.methods = self.running.assembly.methods
+        self.enable_authentication()
+        self.accept(of_etcd(authenticate={"name": "root"}))
+        self.assertEqual({}, self.member.auth.sessions.user_of)
+        login = pb.AuthenticateRequest(name="root", password="plain")
+        token = self.call("/etcdserverpb.Auth/Authenticate", login, pb.AuthenticateResponse).token
+        prefix, index = token.split(".")
+        self.assertEqual(self.member.applied_index - 1, int(index))
+        for offset in (-1, 0, 1, 2):
+            header = b"token", f"{prefix}.{int(index) + offset}".encode()
+            call = self.begin("/etcdserverpb.KV/Range", pb.RangeRequest(key=b"k"), header)
+            self.running.end_turn()
+            self.assertEqual(offset in (0, 1), call.replied is not None, offset)
+
+    def test_limits_before_proposing(self):
+        """What this server cannot hold or parse is rejected by name, and never logged."""
+        index = self.member.applied_index
+        user = pb.AuthUserAddRequest(name=LONG_NAME, options={"no_password": True})
+        for method, request, expected in (
+            ("Auth/RoleAdd", pb.AuthRoleAddRequest(name=LONG_NAME), NameTooLongError.message),
+            ("Auth/UserAdd", user, NameTooLongError.message),
+            ("Auth/RoleAdd", b"\n\x01\xff", "valid UTF-8"),
+            ("KV/Txn", nested(50), "at most 49 levels"),
+        ):
+            self.assertIn(expected, self.refused(f"/etcdserverpb.{method}", request)[1])
+        self.assertEqual(index, self.member.applied_index)
+        self.accept(of_etcd() + b"\x32" + varint(len(nested(49))) + nested(49))
+
+    def test_limits_when_committed(self):
+        """A leader drops such a proposal from etcd; once committed, it stops the member with a message."""
+        for data, expected in (
+            (of_etcd(auth_role_add={"name": LONG_NAME}), "delete that user or role"),
+            (of_etcd(auth_role_add={"name": "??"}).replace(b"??", b"\xff\xff"), "valid UTF-8"),
+            (b"\x32" + varint(len(nested(60))) + nested(60) + of_etcd(), "nested at most"),
+        ):
+            self.setUp()
+            self.assertIsNone(checked_proposal(Entry(0, 0, data), Roster()))
+            self.assertIn(expected, self.commit(data))
+
+    def test_long_name_of_earlier_release(self):
+        """The same request logged by release 0.1.0 keeps its result: it is rejected."""
+        raw = pb.AuthRoleAddRequest(name=LONG_NAME).SerializeToString()
+        self.accept(kinds.Encoder(7 << 48).encode(kinds.AUTH_ROLE_ADD, raw))
+        self.assertEqual([], self.member.auth.roles())
+
+    def test_auth_revision_in_snapshot(self):
+        """A snapshot has the auth revision even before the first auth change."""
+        taken = self.member.image()
+        self.running.pump(0.3)
+        _, image = self.successResultOf(taken)
+        self.addCleanup(image.close)
+        self.assertIn(b"authRevision" + (1).to_bytes(8, "big"), b"".join(image.chunks()))
