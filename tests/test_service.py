@@ -709,6 +709,25 @@ class FsyncTests(ServiceCase):
         """The same."""
         return self._survives("--fsync-in=auto")
 
+    @inlineCallbacks
+    def test_chained_save(self) -> Any:
+        """A WAL save whose Deferred has fired but waits for another, as in a rotation, is not complete."""
+        etcd = yield self.started("--fsync-in=reactor")
+        wal, durable, saving = etcd.member.node.wal, Deferred(), Deferred()
+        save = wal.save
+
+        def chained(state: Any, entries: Any) -> Any:
+            wal.save = save
+            reactor.callLater(0, saving.callback, None)
+            return save(state, entries).addCallback(lambda _: durable)
+
+        wal.save = chained
+        response = put(etcd, b"a")
+        yield saving
+        self.assertNoResult(response)
+        durable.callback(None)
+        yield response
+
     def test_never(self) -> Any:
         """Without syncs it is written all the same, so that the process may be killed."""
         return self._survives("--unsafe-no-fsync")

@@ -345,7 +345,7 @@ class RaftNode:
                     return  # still busy
                 if ready.entries or ready.must_sync:
                     saved = self.wal.save(ready.hard_state, ready.entries)
-                    if not saved.called:
+                    if not saved.called or saved.paused:  # paused: chained to an unfinished Deferred
                         self._wait_for(saved, ready)
                         return  # still busy
                     if isinstance(saved.result, Failure):
@@ -355,7 +355,7 @@ class RaftNode:
                 if ready.hard_state is not None and not ready.must_sync:
                     # Only the commit index changed: the WAL buffers it without an fsync.
                     kept = self.wal.save(ready.hard_state, ())
-                    if not kept.called or isinstance(kept.result, Failure):
+                    if not kept.called or kept.paused or isinstance(kept.result, Failure):
                         kept.addErrback(self._fail)
                 if self._awaited:
                     return  # still busy
@@ -452,7 +452,7 @@ class RaftNode:
         state, _ = self._storage.initial_state()
         assert snapshot.index <= state.commit, "the snapshot is beyond the commit index"
         saved = self.wal.save_snapshot(snapshot.index, snapshot.term, snapshot.conf_state, state)
-        if not saved.called:
+        if not saved.called or saved.paused:  # paused: chained to an unfinished Deferred
             self._saving = saved.addCallback(self._record_saved).addErrback(self._fail)
             return False
         if isinstance(saved.result, Failure):
