@@ -190,7 +190,7 @@ def unsupported(path: str) -> Method:
 
 
 def not_for_learners(member: EtcdServer, served: Method) -> Method:
-    """Make a method that a learner refuses."""
+    """Wrap an RPC method so that it is rejected while this member is a learner."""
 
     def unary(call: ServerCall, raw: bytes) -> None:
         if member.learner:

@@ -1,5 +1,5 @@
 """
-Log entries that protobuf alone does not parse as their proposer did.
+Log entries that a plain protobuf parser would decode differently from their proposer.
 
 These entries were acknowledged to a client, so every member must apply them, with the same result.
 """

@@ -76,7 +76,7 @@ def _merge_cohorts(cohort: Interests, others: dict[int, Interests], reached: int
 
 
 def _find(store: Store, cohort: Interests, changes: list[Change], found: Found) -> None:
-    """Add the events that match the cohort's groups to ``found``."""
+    """Add to ``found``, for each group of lagging watches, the events for the changes that it watches."""
     for group, wanted in cohort.concerned(changes).items():
         mains, events = found.setdefault(group, ([], []))
         mains += [change.main for change in wanted]

@@ -370,7 +370,7 @@ def _newest(slots: bytearray, at: bytes) -> int:
 
 
 def _record_keys(slots: bytearray) -> list[bytes]:
-    """Convert slots to record keys, keeping tombstone marks."""
+    """Unpack an array of fixed-width revisions into backend record keys, keeping tombstone marks."""
     packed = bytes(slots)
     return [
         packed[position : position + (_SLOT if packed[position + RECORD_KEY_BYTES] else RECORD_KEY_BYTES)]

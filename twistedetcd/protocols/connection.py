@@ -280,5 +280,5 @@ class GRPCProtocol(Protocol):
 
 
 def _discard(data: bytes) -> bool:
-    """Drop what is written to a connection that is gone."""
+    """Discard data written to a closed connection."""
     return False

@@ -13,7 +13,7 @@ from twistedetcd.raft.types import Entry, EntryType, Message, MessageType, Role
 
 
 def saved(raft: Raft, message: Message) -> None:
-    """Note that the log is saved up to ``message.index``, and so is the snapshot if there is one."""
+    """Mark the log up to ``message.index``, and the message's snapshot if any, as persisted."""
     if message.index:
         raft.log.unstable.stable_to(message.log_term, message.index)
     snapshot_saved(raft, message)
@@ -27,7 +27,7 @@ def snapshot_saved(raft: Raft, message: Message) -> None:
 
 
 def applied(raft: Raft, message: Message) -> None:
-    """Note that the entries of ``message`` are applied."""
+    """Mark the entries of ``message`` as applied."""
     entries_applied(raft, message.entries)
 
 

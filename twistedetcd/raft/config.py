@@ -39,7 +39,7 @@ class Config:
     lease_based_reads: bool = False
     """Serve reads without quorum confirmation; unsafe if clocks drift or a process pauses."""
     async_storage_writes: bool = False
-    """The driver answers storage messages instead of calling ``advance``."""
+    """The driver responds to storage messages instead of calling ``advance``."""
     step_down_on_removal: bool = False
     disable_conf_change_validation: bool = False
     disable_proposal_forwarding: bool = False

@@ -13,7 +13,7 @@ class RaftError(Exception):
 
 
 class ProposalDroppedError(RaftError):
-    """The proposal was not appended: no leader, a leadership transfer, or too much uncommitted; try again."""
+    """The proposal was not appended: no leader, a leadership transfer, or the uncommitted size limit."""
 
     text = "raft proposal dropped"
 

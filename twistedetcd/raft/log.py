@@ -159,7 +159,7 @@ class RaftLog:
     # Appending.
 
     def append(self, entries: Sequence[Entry]) -> int:
-        """Add entries, replacing all from the first one's index on; return the last index."""
+        """Append entries, first truncating the log at the index of the first one; return the last index."""
         if entries:
             if entries[0].index <= self.committed:
                 raise InvariantError(
@@ -170,9 +170,9 @@ class RaftLog:
 
     def maybe_append(self, index: int, term: int, commit: int, entries: Sequence[Entry]) -> int | None:
         """
-        Append the entries that a leader sent to follow (``index``, ``term``), and take its commit index.
+        Append a leader's entries after the entry (``index``, ``term``), and advance the commit index.
 
-        Only what is new or in conflict is written: an old message must not cut off what a newer one brought.
+        Only new or conflicting entries are written, so that a stale message cannot truncate the log.
 
         Returns:
             The last index of this message; ``None`` if the log does not match it.
@@ -282,7 +282,7 @@ class RaftLog:
 
     def applied_to(self, index: int, handed_out: int = 0) -> None:
         """
-        Note that everything up to ``index`` is applied.
+        Advance the applied index to ``index``.
 
         Args:
             index: The last index applied; never below that of the call before.

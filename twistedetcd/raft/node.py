@@ -5,9 +5,9 @@ The driver's duties, in this order: save the Ready's snapshot, entries and hard 
 ``must_sync``); send its messages (a leader may send before saving); apply its committed entries, in order,
 and call `RawNode.apply_conf_change` for each membership change among them; then `RawNode.advance`.
 
-The driver also applies all that was handed out before it steps a MsgSnap, or an older membership change would
-be put in force on the snapshot's configuration; and it compacts the log no further than it told raft that
-entries are applied.
+The driver also applies the entries of all earlier Readys before it steps a MsgSnap; otherwise an older
+membership change would be applied to the snapshot's configuration. It never compacts the log beyond the
+applied index that it has reported to Raft.
 """
 
 from __future__ import annotations

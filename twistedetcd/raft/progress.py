@@ -132,7 +132,7 @@ class Progress:
         return commit > self.sent_commit and self.sent_commit < self.next - 1
 
     def maybe_update(self, index: int) -> bool:
-        """Note that the member acknowledged ``index``; return whether ``match`` rose."""
+        """Record that the member acknowledged ``index``; return whether ``match`` advanced."""
         if index <= self.match:
             return False
         self.match = index

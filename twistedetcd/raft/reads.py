@@ -36,7 +36,7 @@ def release_parked(raft: Raft) -> None:
 
 
 def acknowledge(raft: Raft, message: Message) -> None:
-    """Answer the reads that a heartbeat response confirms."""
+    """Respond to the ReadIndex requests that a heartbeat response confirms."""
     if raft.config.lease_based_reads or not message.context:
         return
     acknowledged = raft.read_only.acknowledge(message.sender, message.context)

@@ -85,7 +85,7 @@ def send_append(raft: Raft, to: int, progress: Progress, *, even_empty: bool = T
     except (LogCompactedError, LogUnavailableError):
         return _send_snapshot(raft, to, progress)
     entries: Sequence[Entry] = ()
-    # With a full window an empty append still goes out: its answer shows what got lost.
+    # With a full window an empty append is still sent: its response reveals lost entries.
     if progress.state is not ProgressState.REPLICATE or not progress.inflights.full():
         try:
             entries = raft.log.entries(progress.next, raft.config.max_bytes_per_message)

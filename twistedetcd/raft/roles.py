@@ -121,10 +121,10 @@ def _from_later_term(raft: Raft, message: Message) -> bool:
 
 
 def _from_earlier_term(raft: Raft, message: Message) -> bool:
-    """Drop a message of an earlier term; some senders must be told that they are behind."""
+    """Drop a message of an earlier term; notify a stale leader or pre-candidate if required."""
     careful = raft.config.check_quorum or raft.config.pre_vote
     if careful and message.type in (MessageType.HEARTBEAT, MessageType.APP):
-        # This member may have a higher term that the others do not hear of: this answer tells the leader.
+        # This member may have a higher term that its peers have not seen: report it to the leader.
         raft.send(Message(MessageType.APP_RESP, to=message.sender))
     elif message.type is MessageType.PRE_VOTE:
         election.trace_vote(raft, message, "rejected {type} from")

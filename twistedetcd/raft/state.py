@@ -116,7 +116,7 @@ class Raft:
         return own is not None and not own.is_learner and self.log.unstable.snapshot is None
 
     def committed_in_term(self) -> bool:
-        """Whether something of the current term is committed: only then is the commit index current."""
+        """Return whether an entry of this term is committed; until then the commit index may be stale."""
         return self.log.term_or_zero(self.log.committed) == self.term
 
     def send(self, message: Message) -> None:

@@ -117,7 +117,7 @@ class MemoryStorage:
         return self._snapshot
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Add saved entries: the first one replaces what the log holds from its index on."""
+        """Append persisted entries, first truncating the log at the index of the first one."""
         if not entries:
             return
         position = entries[0].index - self._compacted - 1

@@ -78,7 +78,7 @@ class ConfChangeType(IntEnum):
 
 
 class ConfChangeTransition(IntEnum):
-    """How a change passes through a joint configuration, if it has to."""
+    """Selects whether a membership change uses joint consensus, and whether Raft leaves it automatically."""
 
     AUTO = 0
     JOINT_IMPLICIT = 1
@@ -195,7 +195,7 @@ class SoftState(NamedTuple):
 
 
 class ReadState(NamedTuple):
-    """The read that was asked for with ``context`` may be served once ``index`` is applied."""
+    """A ReadIndex result: the read identified by ``context`` may be served once ``index`` is applied."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is unused
     context: bytes

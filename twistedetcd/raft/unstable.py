@@ -45,7 +45,7 @@ class Unstable:
         return self.entries[low - self.offset : high - self.offset]
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Add entries; they replace all from the first one's index on."""
+        """Append entries, first truncating the log at the index of the first one."""
         first = entries[0].index
         end = self.offset + len(self.entries)
         if first == end:

@@ -11,7 +11,7 @@ from twistedetcd.errors import Code, EtcdError
 
 
 class Rejectable(Protocol):
-    """Anything that waits for a request and can be told that it failed."""
+    """A waiter that can be notified when its request fails."""
 
     def fail(self, code: Code, message: str) -> None:
         """Handle the rejection of the request."""

@@ -8,7 +8,7 @@ Test support for twistedetcd, its plugins and the applications that use it.
   test doubles;
 - ``simulation``: full clusters with clients and fault injection; ``raftsim``: the Raft core only;
 - ``checks``: verification of client histories against etcd's guarantees;
-- ``vectors``, ``fuzz``, ``bench``: Raft test vectors, fuzzers and benchmarks.
+- ``vectors``, ``fuzz``: Raft test vectors and fuzzers.
 
 The conformance suites and everything described in ``docs/testing.md`` are public API and stay compatible.
 """

@@ -133,7 +133,7 @@ def _index() -> str:
 
 
 def _collections() -> list[int]:
-    """How often the garbage collector ran, by generation; nothing where Python does not count that."""
+    """Report the number of garbage collections per generation, if the interpreter counts them."""
     stats: Any = gc.get_stats()
     return [one["collections"] for one in stats] if isinstance(stats, list) else []
 

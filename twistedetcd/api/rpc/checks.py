@@ -68,7 +68,7 @@ def check_txn(transaction: Transaction, operations_max: int) -> None:
     """
     _check_operations(transaction, operations_max)
     for branch in transaction[1:]:
-        # One operation alone has nothing to collide with.
+        # A single operation cannot conflict with another.
         if len(branch) > 1 or (branch and branch[0][0] == TXN):
             _check_intervals(branch)
 
@@ -133,7 +133,7 @@ class _Writes:
 
 
 def _check_intervals(branch: Sequence[Operation]) -> _Writes:
-    """Refuse collisions in one branch; returns what it writes."""
+    """Reject conflicting writes within a transaction branch, and return the branch's writes."""
     writes = _Writes()
     for kind, request in branch:
         if kind == DELETE_RANGE:

@@ -109,7 +109,7 @@ class SimpleTokens:
         )
 
     async def _in_common_form(self, encoded: bytes) -> bytes:
-        """Give the token etcd's form, unless a member of an earlier release would reject that."""
+        """Use etcd's token format, unless a member of an earlier release would reject that."""
         response = AuthenticateResponse.FromString(encoded)
         if not await self._member.clustering.capabilities.is_lacking(kinds.ETCD_TOKENS):
             response.token = _shifted(response.token, -1)

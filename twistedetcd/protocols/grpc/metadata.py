@@ -83,7 +83,7 @@ def checked_metadata(metadata: Iterable[Header]) -> tuple[Header, ...]:
     Validate application metadata and encode it as headers.
 
     Raises:
-        ValueError: A name or value that gRPC does not allow, or too much of it.
+        ValueError: A name or value is not allowed by gRPC, or the metadata exceeds the size limit.
     """
     headers = tuple(
         [

@@ -55,7 +55,7 @@ class Interpreter:
         self._counters = counters
 
     def interpret(self, headers: list[Header]) -> Request:
-        """Make a request; called once for each distinct header list without its timeout."""
+        """Parse request headers; called once per distinct header list, ignoring ``grpc-timeout``."""
         fields = dict(reversed(headers))  # the first of a repeated name wins
         encoding = fields.get(b"grpc-encoding", _IDENTITY)
         refusal = self._refusal(headers, fields, encoding)

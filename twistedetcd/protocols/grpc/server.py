@@ -134,7 +134,7 @@ class Connection:
                 self._handler_failed(call)
 
     def touch(self) -> None:
-        """Note that there is output, and call `wake` if there was none."""
+        """Mark the connection as having pending output, and call `wake` if it had none."""
         if not self.has_output:
             self.has_output = True
             self.wake()

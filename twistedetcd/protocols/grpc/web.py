@@ -242,7 +242,7 @@ class Exchange:
         self._producer = None
 
     def pauseProducing(self) -> None:
-        """Let the client send no more of the body than its window allows."""
+        """Pause the request body once the client has used up its flow control window."""
         self._call.pause()
 
     def resumeProducing(self) -> None:

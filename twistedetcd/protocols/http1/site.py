@@ -285,7 +285,7 @@ class Channel(HTTPChannel):
 
     def dataReceived(self, data: bytes) -> None:
         if self.transport.disconnecting:
-            return  # TLS goes on reading until the client closes its side, too
+            return  # TLS continues reading until the client closes its side, too
         if self._backlog or self._must_wait():
             self._backlog += data
             self.read_or_not()

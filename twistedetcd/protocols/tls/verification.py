@@ -135,7 +135,7 @@ _UNKNOWN_AUTHORITY = {
     _Code.ERR_CERT_SIGNATURE_FAILURE,
 }
 _BAD_CERTIFICATE = _Code.ERR_CERT_REJECTED
-"""The code that OpenSSL answers with the alert ``bad certificate``."""
+"""The verification error code for which OpenSSL sends the alert ``bad certificate``."""
 _TIME = "%Y-%m-%dT%H:%M:%SZ"
 
 

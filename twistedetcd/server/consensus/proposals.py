@@ -139,7 +139,7 @@ class Proposals:
             proposal.waiter.fail(error.code, error.message)
 
     def _unqueue_removed(self) -> None:
-        """Make sure that a request is not proposed after its client was told that it failed."""
+        """Make sure that a request is not proposed after its client has received an error."""
         live = self._by_identity
         self.queued = [data for data in self.queued if id(data) in live]
         self._leader_terms = {key: term for key, term in self._leader_terms.items() if key in live}

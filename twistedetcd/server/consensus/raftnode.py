@@ -43,7 +43,7 @@ _TYPE = attrgetter("type")
 
 
 class Peers(Protocol):
-    """What `RaftNode` needs of the connections to the other members."""
+    """The interface through which `RaftNode` exchanges messages and snapshots with peers."""
 
     def send(self, messages: Sequence[Message]) -> None:
         """Send raft's messages, snapshots included."""
@@ -415,7 +415,7 @@ class RaftNode:
         self._storage.apply_snapshot(snapshot)
         self._log_trimmer.reset()
         self._handed_out = snapshot.index
-        # Until the store is replaced, this member answers and votes, but applies nothing.
+        # Until the store is replaced, this member responds to peers and votes, but applies nothing.
         self._peers.install(snapshot).addErrback(self._fail_unless_stopped)
         self.wal.release_to(snapshot.index)
         self._saving, self._saving_ticks = None, 0
@@ -442,7 +442,7 @@ class RaftNode:
         if not self._awaited:
             self._busy = False
             self._campaign()
-            # Answer the requests that waited for this save before the next one begins.
+            # Respond to the requests that waited for this save before the next one begins.
             self._process()
             self.flush()
 

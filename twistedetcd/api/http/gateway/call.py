@@ -186,7 +186,7 @@ class JSONCall(AdaptedCall):
         self._web.resumeProducing()
 
     def pauseProducing(self) -> None:
-        """Note that the client does not read."""
+        """Apply backpressure, because the client is not reading the response."""
         self.queue = self.queue or Waiting()
 
     def resumeProducing(self) -> None:
