@@ -182,12 +182,12 @@ class TreeTests(SynchronousTestCase):
     def test_wrong_pages(self) -> None:
         """A page that is another one, of another kind, or longer than the file."""
         leaf = leaf_content(2, [(b"k", b"v")])
-        self.assertIn("it says that it is page 3", self.refused([leaf_content(3, [])]))
+        self.assertIn("its header has the wrong page ID, 3", self.refused([leaf_content(3, [])]))
         for flags in (0, 3, 4, 16):
             changed = leaf[:8] + bytes((flags, 0)) + leaf[10:]
             self.assertIn(f"its flags are {flags:#x}", self.refused([changed]))
-        self.assertIn("go beyond the end", self.refused([leaf_content(2, [], 0, 2**32 - 1)]))
-        self.assertIn("no room for 256", self.refused([leaf[:10] + b"\0\1" + leaf[12:]]))
+        self.assertIn("extend past the last page", self.refused([leaf_content(2, [], 0, 2**32 - 1)]))
+        self.assertIn("too small for 256", self.refused([leaf[:10] + b"\0\1" + leaf[12:]]))
 
     def test_empty_pages(self) -> None:
         """Only a root may be empty, and only if it is a leaf."""
@@ -204,7 +204,7 @@ class TreeTests(SynchronousTestCase):
             leaf_content(5, [(b"b", b"")]),
             leaf_content(6, [(b"c", b"")]),
         ]
-        self.assertIn("at page 5: it is at another depth", self.refused(pages))
+        self.assertIn("at page 5: its depth differs", self.refused(pages))
 
     def test_keys(self) -> None:
         """Keys have 1 to 500 bytes and ascend, within and between pages."""
@@ -235,7 +235,7 @@ class TreeTests(SynchronousTestCase):
         for value, reason in (
             (b"", "its root is cut short"),
             (bytes(16), "its leaf is cut short"),
-            (bytes(16) + leaf[:20], "no room for 1 elements"),
+            (bytes(16) + leaf[:20], "too small for 1 elements"),
             (bytes(16) + leaf[:-1], "do not fill it"),
             (bytes(16) + leaf + b"\0", "do not fill it"),
             (bytes(24) + b"\1" + leaf[9:], "it is not a leaf: its flags are 0x1"),

@@ -160,7 +160,7 @@ class InstallTests(SynchronousTestCase):
         content = {META: {**MARK, **{b"%d" % number: b"" for number in range(20)}}}
         backend = backend_of(BEFORE)
         work = install(backend, image(content), operations_max=20)
-        self.assertIn("the bucket meta", str(self.assertRaises(SnapshotImageError, finish, work)))
+        self.assertIn("the meta bucket", str(self.assertRaises(SnapshotImageError, finish, work)))
         self.assertEqual(BEFORE, stored(backend))
 
     def test_damaged_mark(self) -> None:

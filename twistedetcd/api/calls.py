@@ -208,7 +208,7 @@ def not_for_learners(member: EtcdServer, served: Method) -> Method:
 
 
 def _failed(call: ServerCall, failure: Failure | None = None) -> None:
-    _log.failure("A request failed", failure)
+    _log.failure("request handler failed unexpectedly", failure)
     call.fail(Code.INTERNAL, "internal error")
 
 

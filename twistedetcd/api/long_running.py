@@ -91,7 +91,7 @@ class LongRunningCall:
         if isinstance(error, EtcdError):
             self.fail(error.code if self._keep_code else Code.UNKNOWN, error.message)
         elif not isinstance(error, CancelledError):
-            self._log.failure("A request failed", failure)
+            self._log.failure("request handler failed unexpectedly", failure)
             self.fail(Code.INTERNAL, "internal error")
 
     def finish(self) -> None:

@@ -84,7 +84,7 @@ def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
     value = shift = 0
     while True:
         if offset >= len(data) or shift > 63:
-            raise ConfChangeError("configuration change: broken number")
+            raise ConfChangeError("configuration change has a malformed varint")
         byte = data[offset]
         offset += 1
         value |= (byte & 127) << shift
@@ -102,8 +102,8 @@ def _fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
             yield tag >> 3, value
         elif tag & 7 == _BYTES:
             if offset + value > len(data):
-                raise ConfChangeError("configuration change: cut short")
+                raise ConfChangeError("configuration change is truncated")
             yield tag >> 3, data[offset : offset + value]
             offset += value
         else:
-            raise ConfChangeError(f"configuration change: wire type {tag & 7}")
+            raise ConfChangeError(f"configuration change has unsupported wire type {tag & 7}")

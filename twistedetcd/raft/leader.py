@@ -71,7 +71,7 @@ def propose(raft: Raft, message: Message) -> None:
         ConfChangeError: A change among them cannot be read; none was appended.
     """
     if not message.entries:
-        raise InvariantError("a proposal without entries")
+        raise InvariantError("the proposal has no entries")
     _check_accepting(raft)
     entries, pending = [], raft.pending_conf_index
     for index, proposed in enumerate(message.entries, raft.log.last_index() + 1):

@@ -294,7 +294,7 @@ class RawNode:
             InvariantError: `advance` was not called for the previous Ready.
         """
         if self._advancing:
-            raise InvariantError("a second Ready before advance")
+            raise InvariantError("a second Ready was requested before advance()")
         if self._taken is not None:
             self._advancing = True
             return self._taken
@@ -357,7 +357,9 @@ class RawNode:
             InvariantError: Writes are asynchronous, or no Ready is outstanding.
         """
         if self._async or not self._advancing:
-            raise InvariantError("advance without a Ready, or with asynchronous storage writes")
+            raise InvariantError(
+                "advance() was called without a pending Ready, or with asynchronous storage writes"
+            )
         self._advancing = False
         if self._taken is not None:
             taken, self._taken = self._taken, None

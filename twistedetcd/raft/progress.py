@@ -47,7 +47,7 @@ class Inflights:
     def add(self, index: int, size: int) -> None:
         """Record an in-flight append whose last entry is ``index``."""
         if self.full():
-            raise InvariantError("cannot add into a full window")
+            raise InvariantError("cannot add a message to a full in-flight window")
         self._sent.append((index, size))
         self._bytes += size
 

@@ -132,7 +132,7 @@ class Raft:
         if message.type in _AFTER_APPEND:
             self.after_append.append(message)
         elif message.to == self.id:
-            raise InvariantError(f"{message.type.name} must not go to its sender")
+            raise InvariantError(f"{message.type.name} must not be addressed to its sender")
         else:
             self.messages.append(message)
 

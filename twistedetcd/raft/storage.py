@@ -127,7 +127,7 @@ class MemoryStorage:
                 return
         held = self._entries
         if position > len(held):
-            raise InvariantError(f"log ends at {self.last_index()}, next is {entries[0].index}")
+            raise InvariantError(f"gap in the log between entries {self.last_index()} and {entries[0].index}")
         if position < len(held):
             del held[position:]
         held += entries

@@ -132,7 +132,7 @@ class ApplyLoop:
     def _check_next(self, entry: Entry) -> None:
         """Raise `InvariantError` if applying ``entry`` would skip an index."""
         if entry.index > self.index + 1:
-            raise InvariantError(f"entry {entry.index} is to be applied after entry {self.index}")
+            raise InvariantError(f"entry {entry.index} is out of order: the last applied is {self.index}")
 
     def _apply(self, entries: Iterator[Entry]) -> None:
         take = self._proposals.take

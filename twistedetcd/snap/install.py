@@ -58,7 +58,7 @@ def install(
     meta = dict(next(batches, []))
     if next(batches, None) is not None:
         raise SnapshotImageError(
-            f"the bucket meta is too large in the snapshot at index {image.consistent_index}"
+            f"the meta bucket is too large in the snapshot at index {image.consistent_index}"
         )
     backend.write({META: {INSTALLING: image.consistent_index.to_bytes(8, "big")}})
     yield

@@ -292,7 +292,7 @@ class RecordScanner:
         except _MalformedError:
             raise self.corrupt("the record does not decode") from None
         if header is not None and header.length != length:
-            raise self.corrupt(f"the length field says {length}, the record {header.length}")
+            raise self.corrupt(f"record length {header.length} differs from its length field, {length}")
 
 
 def has_zero_sector(record: bytes | memoryview, offset: int) -> bool:

@@ -442,7 +442,7 @@ class FilesTests(TLSCase):
         _, other_key = self.client_files
         for options, text in (
             ({"cert_file": "nowhere"}, "^cannot read nowhere: No such file or directory$"),
-            ({"key_file": ""}, f"^needs a certificate and its key, and has {cert_file}$"),
+            ({"key_file": ""}, f"^TLS needs both a certificate and its key, but got {cert_file}$"),
             ({"key_file": "a\0b"}, "^cannot read a\0b: embedded null byte$"),
             ({"key_file": "nowhere"}, "^cannot read nowhere: No such file or directory$"),
             ({"trusted_ca_file": "nowhere"}, "^cannot read nowhere: No such file or directory$"),

@@ -24,7 +24,7 @@ def _keys(member: EtcdServer) -> Iterator[Metric]:
     compacted = store.compact_revision
     yield gauge("etcd_debugging_mvcc_current_revision", "The revision of the store.", store.revision)
     yield gauge("etcd_debugging_mvcc_compact_revision", "Last compacted revision.", compacted)
-    yield gauge("etcd_debugging_mvcc_keys_total", "Keys that exist now.", store.count(b"", b""))
+    yield gauge("etcd_debugging_mvcc_keys_total", "Current number of keys.", store.count(b"", b""))
     if IStoreObservatory.providedBy(store):
         yield counter("etcd_mvcc_put_total", "Keys put.", store.puts)
         yield counter("etcd_mvcc_delete_total", "Keys deleted.", store.deletes)

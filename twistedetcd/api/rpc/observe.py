@@ -42,7 +42,7 @@ class Observer:
         try:
             found = await self._local.get(first_in(self._name))
         except EtcdError as error:
-            self._log.debug("An election cannot be observed: {reason}", reason=error.message)
+            self._log.debug("failed to observe an election: {reason}", reason=error.message)
             self._call.finish()
             return
         kvs = found.responses[0].response_range.kvs

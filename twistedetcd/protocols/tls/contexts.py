@@ -240,7 +240,9 @@ def _context(method: int, options: TLSOptions) -> SSL.Context:
 def _present(context: SSL.Context, cert_file: str, key_file: str) -> None:
     """Configure the certificate to present, its intermediate certificates and its key."""
     if not (cert_file and key_file):
-        raise TLSFileError(f"needs a certificate and its key, and has {cert_file or key_file or 'neither'}")
+        raise TLSFileError(
+            f"TLS needs both a certificate and its key, but got {cert_file or key_file or 'neither'}"
+        )
     certificates, key = read_certificates(cert_file), read_key(key_file)
     if key.public_key() != certificates[0].public_key():
         raise TLSFileError(f"the key in {key_file} does not belong to the certificate in {cert_file}")

@@ -333,7 +333,7 @@ class Peers:
         if self._stopped:
             raise StoppedError
         if message.to != self.member_id or message.snapshot is None:
-            raise UnsupportedError(f"that is no snapshot for member {self.member_id:x}")
+            raise UnsupportedError(f"the Raft message is not a snapshot for member {self.member_id:x}")
         return self._exchange.sink(message, self._arrived)
 
     def unreachable(self, member: int) -> None:

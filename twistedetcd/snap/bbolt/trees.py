@@ -92,7 +92,7 @@ class Trees:
                 path.append(self._children(page, child))
                 continue
             if depth not in (0, len(path)):
-                raise self.damaged(page.where, "it is at another depth than the leaves before")
+                raise self.damaged(page.where, "its depth differs from that of earlier leaves")
             depth = len(path)
             yield from self._elements(page, child, flag)
 
@@ -182,11 +182,11 @@ class Trees:
         start = self.read(where, at, self._page_bytes)
         found, flags, elements, overflow = PAGE_HEADER.unpack_from(start)
         if found != number:
-            raise self.damaged(where, f"it says that it is page {found}")
+            raise self.damaged(where, f"its header has the wrong page ID, {found}")
         if flags not in (LEAF, BRANCH):
             raise self.damaged(where, f"it is neither leaf nor branch: its flags are {flags:#x}")
         if number + overflow >= self._pages:
-            raise self.damaged(where, f"its {overflow} further pages go beyond the end")
+            raise self.damaged(where, f"its {overflow} overflow pages extend past the last page")
         size = (overflow + 1) * self._page_bytes
         if flags == BRANCH and size > BRANCH_BYTES_MAX:
             raise self.damaged(where, f"a branch of {size} bytes is beyond {BRANCH_BYTES_MAX}")
@@ -202,7 +202,7 @@ class Trees:
         self, where: str, flags: int, elements: int, headers: bytes, size: int, content: _Bytes
     ) -> _Page:
         if HEADER_BYTES + ELEMENT_BYTES * elements > len(headers):
-            raise self.damaged(where, f"it has no room for {elements} elements")
+            raise self.damaged(where, f"it is too small for {elements} elements")
         fields = unpack_from(f"<{4 * elements}I", headers, HEADER_BYTES)
         return _Page(where, flags, elements, fields, size, content)
 
