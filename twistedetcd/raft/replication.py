@@ -50,7 +50,7 @@ def _admit(raft: Raft, entries: Sequence[Entry]) -> bool:
 
 
 def maybe_commit(raft: Raft) -> bool:
-    """Commit what a quorum holds; return whether the commit index rose.  The caller broadcasts it."""
+    """Commit quorum-replicated entries; return whether the commit index rose.  The caller broadcasts it."""
     if not raft.log.maybe_commit(raft.tracker.committed(), raft.term):
         return False
     release_parked(raft)

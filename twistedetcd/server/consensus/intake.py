@@ -48,7 +48,7 @@ class Intake:
         proposals: Holds the admitted writes.
         reads: Holds the admitted linearizable reads.
         encoder: Gives requests their ids.
-        conditions: Decide admission.
+        conditions: The member state that determines whether a request is admitted.
         wake: Schedules a flush to raft for the end of this reactor turn.
 
     Attributes:

@@ -186,7 +186,7 @@ class Clustering:
         self._publishing.lead_changed()
 
     def too_late(self, deadline: float) -> EtcdError:
-        """Return the error for a request not answered by ``deadline`` (upstream's ``parseProposeCtxErr``)."""
+        """Return the error for a request that missed its ``deadline`` (upstream's ``parseProposeCtxErr``)."""
         began, lead = deadline - self._request_timeout_seconds, self._lead
         if self._led_since - 2 * self._election_timeout_seconds < began < self._led_since:
             return LeaderFailedError()

@@ -192,7 +192,7 @@ class _Replay:
             self._found.append(Violation(Rule.ANSWER, text, [operation]))
 
     def _explain(self) -> Iterator[Violation]:
-        """Find a request for each revision that no response claims."""
+        """Match each revision that no response reported to a request that could have created it."""
         chosen = assign(self._options)
         for revision, candidates in self._options.items():
             if revision not in chosen:

@@ -168,7 +168,7 @@ def _converse(pieces: list[bytes]) -> tuple[list[Any], bytes]:
 
 
 def _joined(told: list[Any]) -> list[Any]:
-    """Make events independent of chunking: expand WHOLE to DATA and ENDED, and drop WRITABLE."""
+    """Normalize HTTP/2 events so that they do not depend on how the input was split into chunks."""
     found: list[Any] = []
     for kind, stream, argument in told:
         if kind == EventKind.WHOLE:
