@@ -3,7 +3,8 @@ OpenSSL callbacks for certificate verification and ALPN; the only module that us
 
 pyOpenSSL's public callbacks need writable, executable memory, which systemd's ``MemoryDenyWriteExecute`` and
 SELinux's ``execmem`` forbid; `ctypes` with libffi 3.4 does not.  They also cannot choose the alert that a
-rejected peer receives.  If a private name is missing, the public callbacks run the same checks.
+rejected peer receives.  If a private name is missing, the public callbacks run the same checks, but
+cannot try several CAs of the same name.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from functools import cache
 from typing import Any
 
 from OpenSSL import SSL
-from OpenSSL.crypto import X509
+from OpenSSL.crypto import X509, X509Store
 from twisted.logger import Logger
 
 try:
@@ -23,8 +24,10 @@ try:
 except ImportError:
     ffi = lib = None
 
-Verifier = Callable[[X509, int, int], int]
-"""Maps a certificate, its ``X509VerificationCodes`` result and its chain depth to the final result."""
+Chain = Callable[[], list[X509]]
+"""Returns the unverified chain that OpenSSL built, peer first; it is empty if it is unavailable."""
+Verifier = Callable[[X509, int, int, Chain], int]
+"""Maps a certificate, its ``X509VerificationCodes`` result, its depth and its chain to the final result."""
 
 _GOOD = SSL.X509VerificationCodes.OK
 _log = Logger()
@@ -45,7 +48,9 @@ def set_verifier(connection: SSL.Connection, verify: Verifier) -> object:
         return _set_native_verifier(connection, verify)
     connection.set_verify(
         _MODE,
-        lambda _, certificate, code, depth, ok: verify(certificate, _GOOD if ok else code, depth) == _GOOD,
+        lambda _, certificate, code, depth, ok: (
+            verify(certificate, _GOOD if ok else code, depth, list) == _GOOD
+        ),
     )
     return None
 
@@ -55,13 +60,24 @@ def _set_native_verifier(connection: SSL.Connection, verify: Verifier) -> object
     get_certificate, get_depth = lib.X509_STORE_CTX_get_current_cert, lib.X509_STORE_CTX_get_error_depth
     get_error, set_error = lib.X509_STORE_CTX_get_error, lib.X509_STORE_CTX_set_error
     retain, wrap = lib.X509_up_ref, X509._from_raw_x509_ptr
+    get_chain, free = lib.X509_STORE_CTX_get1_chain, lib.sk_X509_free
+    length, item, pop_error = lib.sk_X509_num, lib.sk_X509_value, lib.ERR_get_error
+
+    def chain(store: Any) -> list[X509]:
+        stack = get_chain(store)
+        certificates = [wrap(item(stack, index)) for index in range(length(stack))]
+        free(stack)  # the wrappers own the references
+        return certificates
 
     def callback(ok: int, address: int) -> int:
         try:
             store = ffi.cast("X509_STORE_CTX *", address)
             certificate = get_certificate(store)
             retain(certificate)
-            code = verify(wrap(certificate), _GOOD if ok else get_error(store), get_depth(store))
+            found = _GOOD if ok else get_error(store)
+            code = verify(wrap(certificate), found, get_depth(store), lambda: chain(store))
+            while pop_error():  # left by a signature check against the wrong CA; it would fail the next read
+                pass
             set_error(store, code)
         except BaseException:  # exceptions cannot propagate through OpenSSL
             _log.failure("certificate verification failed unexpectedly; rejecting the certificate")
@@ -71,6 +87,15 @@ def _set_native_verifier(connection: SSL.Connection, verify: Verifier) -> object
     function = _Verify(callback)
     lib.SSL_set_verify(connection._ssl, _MODE, _pointer(function, lib.SSL_set_verify, 2))
     return function
+
+
+def set_purpose(store: X509Store, verifies_clients: bool) -> bool:
+    """Make a store check key usage as a TLS handshake does; return whether that is possible."""
+    try:
+        purpose = lib.X509_PURPOSE_SSL_CLIENT if verifies_clients else lib.X509_PURPOSE_SSL_SERVER
+        return bool(lib.X509_STORE_set_purpose(store._store, purpose) == 1)
+    except (AttributeError, TypeError):
+        return False
 
 
 def choose_from(context: SSL.Context, ours: tuple[bytes, ...]) -> None:

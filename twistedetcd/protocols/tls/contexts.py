@@ -23,6 +23,7 @@ from twisted.protocols.tls import TLSMemoryBIOProtocol
 from zope.interface import implementer
 
 from twistedetcd.protocols.tls.callbacks import choose_from
+from twistedetcd.protocols.tls.candidates import candidate_stores
 from twistedetcd.protocols.tls.certificates import TLSFileError, read_certificates, read_key, read_revoked
 from twistedetcd.protocols.tls.verification import Handshaking, Rules, in_words, refusal
 
@@ -75,6 +76,7 @@ class TLSOptions:
 @dataclass(frozen=True, slots=True)
 class _Loaded:
     context: SSL.Context
+    candidates: Sequence[crypto.X509Store]
     revoked: frozenset[int] = frozenset()
 
 
@@ -145,8 +147,10 @@ class ServerTLS:
         options = self._options
         context = _context(SSL.TLS_SERVER_METHOD, options)
         _present(context, options.cert_file, options.key_file)
+        trusted = []
         if self._requires_certificate and options.trusted_ca_file:
-            for authority in _trust(context, options.trusted_ca_file):
+            trusted = _trust(context, options.trusted_ca_file)
+            for authority in trusted:
                 context.add_client_ca(authority)
         elif self._requires_certificate:
             context.set_default_verify_paths()
@@ -155,14 +159,17 @@ class ServerTLS:
         context.set_options(SSL.OP_NO_TICKET)
         if options.protocols:
             choose_from(context, options.protocols)
-        return _Loaded(context, read_revoked(options.crl_file) if options.crl_file else frozenset())
+        revoked = read_revoked(options.crl_file) if options.crl_file else frozenset()
+        return _Loaded(context, candidate_stores(trusted, verifies_clients=True), revoked)
 
     def serverConnectionForTLS(self, tlsProtocol: TLSMemoryBIOProtocol) -> SSL.Connection:
         """See `IOpenSSLServerConnectionCreator`."""
         options, loaded = self._options, self._files.current()
         connection = Handshaking(loaded.context)
         if self._requires_certificate:
-            connection.demand(Rules(options.allowed_cns, options.allowed_hostnames, loaded.revoked))
+            connection.demand(
+                Rules(options.allowed_cns, options.allowed_hostnames, loaded.revoked), loaded.candidates
+            )
         return connection
 
 
@@ -186,13 +193,14 @@ class ClientTLS:
         context = _context(SSL.TLS_CLIENT_METHOD, options)
         if any(self._key_pair):
             _present(context, *self._key_pair)
+        trusted = []
         if options.trusted_ca_file:
-            _trust(context, options.trusted_ca_file)
+            trusted = _trust(context, options.trusted_ca_file)
         else:
             context.set_default_verify_paths()
         if options.protocols:
             context.set_alpn_protos(list(options.protocols))
-        return _Loaded(context)
+        return _Loaded(context, candidate_stores(trusted, verifies_clients=False))
 
     def creator(self, host: str) -> IOpenSSLClientConnectionCreator:
         """Return a connection creator that verifies ``host``, an IP address or a name also sent as SNI."""
@@ -213,12 +221,14 @@ class _Dialer:
 
     def clientConnectionForTLS(self, tlsProtocol: TLSMemoryBIOProtocol) -> SSL.Connection:
         """See `IOpenSSLClientConnectionCreator`."""
-        options = self._tls.options
-        connection = Handshaking(self._tls.files.current().context)
+        options, loaded = self._tls.options, self._tls.files.current()
+        connection = Handshaking(loaded.context)
         if self._server_name:
             connection.set_tlsext_host_name(self._server_name)
         if not options.skip_verify:
-            connection.demand(Rules(options.allowed_cns, options.allowed_hostnames, host=self._host))
+            connection.demand(
+                Rules(options.allowed_cns, options.allowed_hostnames, host=self._host), loaded.candidates
+            )
         return connection
 
 

@@ -12,7 +12,8 @@ from OpenSSL import SSL, crypto
 from twisted.internet.error import ConnectionAborted
 from twisted.python.failure import Failure
 
-from twistedetcd.protocols.tls.callbacks import set_verifier
+from twistedetcd.protocols.tls.callbacks import Chain, set_verifier
+from twistedetcd.protocols.tls.candidates import verified_chains
 from twistedetcd.protocols.tls.certificates import common_name, is_for, mismatch, name_of
 
 
@@ -99,14 +100,25 @@ class Handshaking(SSL.Connection):
         self.refused = ""
         self._callback: object = None
 
-    def demand(self, rules: Rules) -> None:
-        """Require a peer certificate that satisfies ``rules``.  Call this before the handshake."""
+    def demand(self, rules: Rules, candidates: Sequence[crypto.X509Store] = ()) -> None:
+        """
+        Require a peer certificate that satisfies ``rules``.  Call this before the handshake.
+
+        If OpenSSL's own choice of CA fails, the peer is accepted only if a chain to one of ``candidates``
+        passes OpenSSL's complete verification and satisfies ``rules`` throughout.
+        """
         connection = ref(self)  # avoids a reference cycle through the callback
 
-        def judge(shown: crypto.X509, found: int, depth: int) -> int:
+        def judge(shown: crypto.X509, found: int, depth: int, chain: Chain) -> int:
             fault = rules.judge(shown, found, depth)
             if fault is None:
                 return found  # OK
+            if candidates and found not in _TOO_WEAK:
+                for verified in verified_chains(candidates, chain()):
+                    faults = (rules.judge(one, _Code.OK, level) for level, one in enumerate(verified))
+                    if (first := next(filter(None, faults), None)) is None:
+                        return int(_Code.OK)
+                    fault = first
             if (this := connection()) is not None:
                 this.refused = fault.reason
             return fault.code
@@ -134,6 +146,8 @@ _UNKNOWN_AUTHORITY = {
     _Code.ERR_UNABLE_TO_VERIFY_LEAF_SIGNATURE,
     _Code.ERR_CERT_SIGNATURE_FAILURE,
 }
+_TOO_WEAK = (66, 67, 68)
+"""``EE_KEY_TOO_SMALL``, ``CA_KEY_TOO_SMALL`` and ``CA_MD_TOO_WEAK``, which only the handshake checks."""
 _BAD_CERTIFICATE = _Code.ERR_CERT_REJECTED
 """The verification error code for which OpenSSL sends the alert ``bad certificate``."""
 _TIME = "%Y-%m-%dT%H:%M:%SZ"
