@@ -14,9 +14,11 @@ from twisted.internet.interfaces import (
     IAddress,
     IDelayedCall,
     IHalfCloseableProtocol,
+    IHandshakeListener,
     IProtocol,
     IProtocolFactory,
     IReactorTime,
+    ISSLTransport,
 )
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.logger import Logger
@@ -34,36 +36,60 @@ from twistedetcd.protocols.timeouts import ROUND_SECONDS, TimeoutScheduler
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.util.log_events import log_event, place_of
 
-SNIFF_SECONDS = 10.0  # timeout for the first bytes, which identify the protocol
+SNIFF_SECONDS = 10.0  # timeout for a TLS handshake, and for the rest of an incomplete HTTP/2 preface
 TLS_HANDSHAKE = b"\x16"  # the first byte of a TLS ClientHello record
 NOT_TLS = b"HTTP/1.0 400 Bad Request\r\n\r\nThis is an https request to an http port.\n"
 UNREAD_BYTES_MAX = 512 << 20  # unread response bytes across all connections
 UNREAD_BYTES_FEW = 1 << 20  # the per-connection limit while that total is exceeded
 
 
-@implementer(IHalfCloseableProtocol)
+@implementer(IHalfCloseableProtocol, IHandshakeListener)
 class ClientPortProtocol(Protocol):
     """Detects HTTP/2 or HTTP/1.1 from a connection's first bytes, then delegates to that protocol."""
 
     transport: Any
+    secure: IProtocolFactory | None = None
+    """Takes over a connection that starts with a TLS handshake."""
 
     def __init__(self, factory: ClientPortFactory) -> None:
         self._factory = factory
         self._address: IAddress | None = None
         self._first = b""
+        self._is_counted = True
         self._inner: IProtocol | None = None
         self._sniff_timeout: IDelayedCall | None = None
 
     def connectionMade(self) -> None:
         self._factory.open_connections += 1
         keep_alive(self.transport)
-        self._sniff_timeout = self._factory.clock.callLater(SNIFF_SECONDS, self.transport.abortConnection)
         self._factory.undecided[self] = None
+        if ISSLTransport.providedBy(self.transport):
+            self._start_timeout()
+
+    def handshakeCompleted(self) -> None:
+        """Let the connection idle: pools and proxies connect long before their first request."""
+        self._cancel_timeout()
+
+    def _start_timeout(self) -> None:
+        if self._sniff_timeout is None:
+            self._sniff_timeout = self._factory.clock.callLater(SNIFF_SECONDS, self.transport.abortConnection)
+
+    def _cancel_timeout(self) -> None:
+        timeout, self._sniff_timeout = self._sniff_timeout, None
+        if timeout is not None and timeout.active():
+            timeout.cancel()
 
     def dataReceived(self, data: bytes) -> None:
+        self._start_timeout()
         self._first += data
         if self._first.startswith(PREFACE):
             self._delegate(GRPCProtocol(self._factory))
+        elif self._first.startswith(TLS_HANDSHAKE) and self.secure is not None:
+            self._uncount()  # the protocol inside TLS counts the connection
+            if (tls := self.secure.buildProtocol(self.transport.getPeer())) is None:
+                self.transport.abortConnection()
+            else:
+                self._delegate(tls)
         elif self._first.startswith(TLS_HANDSHAKE):
             self.dataReceived = _ignore  # type: ignore[method-assign]
             self.transport.write(NOT_TLS)
@@ -86,11 +112,15 @@ class ClientPortProtocol(Protocol):
 
     def _forget(self) -> None:
         self._factory.undecided.pop(self, None)
-        if self._sniff_timeout is not None and self._sniff_timeout.active():
-            self._sniff_timeout.cancel()
+        self._cancel_timeout()
+
+    def _uncount(self) -> None:
+        if self._is_counted:
+            self._is_counted = False
+            self._factory.open_connections -= 1
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._factory.open_connections -= 1
+        self._uncount()
         self._forget()
         if self._inner is not None:
             self._inner.connectionLost(reason)
@@ -171,7 +201,7 @@ class ClientPortFactory(Factory):
         self._log_limiter = LogLimiter(clock)
         self._unread_bytes_max = WAITING_BYTES_MAX  # of each connection
 
-    def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
+    def buildProtocol(self, addr: IAddress | None) -> ClientPortProtocol | None:
         full = self.connections_max is not None and self.open_connections >= self.connections_max
         if full and not self._full:
             self._log.warn("{max} connections are open; refusing new ones", max=self.connections_max)
@@ -245,3 +275,23 @@ class ClientPortFactory(Factory):
             connection.drain()
         for fresh in list(self.undecided):
             fresh.transport.loseConnection()
+
+
+class OptionalTLSFactory(Factory):
+    """Serves plaintext and TLS on one port.  ``secure`` is the TLS wrapper of ``plain``."""
+
+    def __init__(self, plain: ClientPortFactory, secure: IProtocolFactory | None) -> None:
+        self._plain = plain
+        self._secure = secure
+
+    def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
+        protocol = self._plain.buildProtocol(addr)
+        if protocol is not None:
+            protocol.secure = self._secure
+        return protocol
+
+    def doStart(self) -> None:
+        self._plain.doStart()
+
+    def doStop(self) -> None:
+        self._plain.doStop()

@@ -15,6 +15,7 @@ from twisted.internet.interfaces import IListeningPort, IProtocolFactory
 
 from twistedetcd.config import Address
 from twistedetcd.errors import MemberError
+from twistedetcd.protocols.port import ClientPortFactory, OptionalTLSFactory
 from twistedetcd.protocols.tls import ServerTLS, TLSFileError, TLSOptions
 from twistedetcd.protocols.tls.handshakes import SecureFactory
 
@@ -70,7 +71,7 @@ def listen(
     Args:
         reactor: Opens the ports.
         addresses: Where to listen.  As in etcd, localhost means 127.0.0.1, and both 0.0.0.0 and :: mean
-            all IPv4 and IPv6 interfaces.
+            all IPv4 and IPv6 interfaces.  A client address listed with and without TLS serves both.
         factory: Serves plaintext addresses.
         secure: Serves TLS addresses; see `secured`.
         backlog: The length of the accept queue.
@@ -86,6 +87,10 @@ def listen(
     for address in addresses:
         host, port, tls = address
         serving = secure if tls else factory
+        if isinstance(factory, ClientPortFactory) and _has_both_schemes(address, addresses):
+            if tls:
+                continue
+            serving = OptionalTLSFactory(factory, secure)
         number = port
         try:
             if address.path:
@@ -111,6 +116,11 @@ def listen(
     return ports
 
 
+def _has_both_schemes(address: Address, addresses: Sequence[Address]) -> bool:
+    host, port, tls = address
+    return bool(port or address.path) and Address(host, port, not tls) in addresses
+
+
 def check_available(groups: Sequence[tuple[Sequence[Address], bool]]) -> None:
     """
     Check that several calls of `listen` could all succeed now, without leaving a socket open.
@@ -133,7 +143,9 @@ def check_available(groups: Sequence[tuple[Sequence[Address], bool]]) -> None:
 
 def _hold(held: ExitStack, address: Address, addresses: Sequence[Address], is_shared: bool) -> None:
     """Occupy an address until ``held`` is closed."""
-    host, port, _ = address
+    host, port, tls = address
+    if tls and _has_both_schemes(address, addresses):
+        return
     if address.path:
         _clear(host)
         held.enter_context(socket.create_server(host, family=socket.AF_UNIX))
