@@ -144,6 +144,31 @@ class GatewayTests(GatewayCase):
             self.assertRaises(MappingError, read, f'{{"limit": {number}}}', pb.RangeRequest())
         self.assertEqual(pb.RangeRequest(), read(r'{"sort_order": "\ud800"}', pb.RangeRequest()))
 
+    def test_timeout(self):
+        """Grpc-Timeout cancels a waiting call, which then leaves the lock's queue."""
+        for lease in (1, 2):
+            self.post("/v3/lease/grant", {"ID": lease, "TTL": 60})
+            _, transport = self.begin(
+                "/v3/lock/lock", b'{"name":"bA==","lease":%d}' % lease, "Grpc-Timeout: 1S"
+            )
+            self.running.end_turn()
+        self.assertEqual(b"", transport.value())
+        self.running.clock.advance(1)
+        self.running.end_turn()
+        self.assertIn(b"HTTP/1.1 504", transport.value())
+        self.assertEqual("1", self.post("/v3/kv/range", {"key": "bA==", "range_end": "bQ=="})[1]["count"])
+
+    def test_timeout_values(self):
+        """Zero means no timeout, a malformed value is refused, and an ended call leaves no timer."""
+        for value, status in (("0S", 200), ("999H", 200), ("1", 400), ("xS", 400)):
+            self.assertEqual(status, self.post("/v3/kv/put", {"key": "YQ=="}, f"Grpc-Timeout: {value}")[0])
+        protocol, _ = self.begin("/v3/watch", b'{"create_request":{"key":"YQ=="}}', "Grpc-Timeout: 999H")
+        protocol.connectionLost(Failure(ConnectionDone()))
+        clock = self.running.clock
+        self.assertEqual(
+            [], [one for one in clock.getDelayedCalls() if one.getTime() > clock.seconds() + 1e6]
+        )
+
     def test_spellings_of_a_path(self) -> None:
         """A path is the same as a whole URL, as to a proxy, and with letters escaped."""
         for number, path in enumerate(

@@ -7,7 +7,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.interfaces import IPushProducer
+from twisted.internet.interfaces import IDelayedCall, IPushProducer, IReactorTime
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -58,6 +58,7 @@ class JSONCall(AdaptedCall):
     """
 
     queue: Waiting | None = None
+    _timeout: IDelayedCall | None = None
 
     def __init__(
         self,
@@ -74,7 +75,22 @@ class JSONCall(AdaptedCall):
         self._only: bytes | None = None
         self._begun = False
         self.request = request
-        web.notifyFinish().addErrback(self.abandon)
+        web.notifyFinish().addErrback(self._lost)
+
+    def set_timeout(self, clock: IReactorTime, seconds: float) -> None:
+        """Cancel the call unless it ends within ``seconds``."""
+        self._timeout = clock.callLater(
+            seconds, self.break_off, Code.DEADLINE_EXCEEDED, "context deadline exceeded"
+        )
+
+    def _cancel_timeout(self) -> None:
+        timeout, self._timeout = self._timeout, None
+        if timeout is not None and timeout.active():
+            timeout.cancel()
+
+    def _lost(self, reason: Failure) -> None:
+        self._cancel_timeout()
+        self.abandon(reason)
 
     # Responses.
 
@@ -172,6 +188,7 @@ class JSONCall(AdaptedCall):
 
     def _over(self) -> None:
         self.done = True
+        self._cancel_timeout()
         self.again = None  # it refers to this call; the cycle would delay freeing both
         if self._streams and self._begun:
             self._web.unregisterProducer()

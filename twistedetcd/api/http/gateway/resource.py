@@ -16,6 +16,8 @@ from twistedetcd.api.http.page import Page, error
 from twistedetcd.errors import Code
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.calls import Method
+from twistedetcd.protocols.grpc.metadata import text, timeout_seconds
+from twistedetcd.protocols.grpc.request_headers import TIMEOUT
 from twistedetcd.protocols.http1.websocket import HandshakeError, WebSocket, asks_for_websocket
 from twistedetcd.protocols.http2.hpack import Header
 from twistedetcd.server.member import EtcdServer
@@ -88,6 +90,10 @@ class Gateway(Page):
             return _refused(request, 404, Code.NOT_FOUND, "Not Found")
         if request.method != b"POST":
             return _refused(request, 501, Code.UNIMPLEMENTED, "Method Not Allowed")
+        timeout = request.requestHeaders.getRawHeaders(TIMEOUT, [b""])[0]
+        seconds, problem = timeout_seconds(timeout) if timeout else (0, None)
+        if problem:
+            return _refused(request, 400, Code.INVALID_ARGUMENT, f"invalid grpc-timeout: {text(timeout)}")
         known, served = METHODS[found], self._served[found.encode()]
         call = JSONCall(
             request,
@@ -96,6 +102,8 @@ class Gateway(Page):
             known.server_streaming,
             self._member.read_slowly,
         )
+        if seconds:  # as in etcd's gateway, zero means no timeout
+            call.set_timeout(self._member.clock, seconds)
         incoming = Incoming(
             call, served, known.request, known.client_streaming, self._message_bytes_max, self.body_bytes_max
         )
@@ -108,7 +116,7 @@ class Gateway(Page):
         if found is None or self._certificates or request.method != b"POST":
             return
         served = self._served[found.encode()]
-        if served.unary is None:
+        if served.unary is None or request.requestHeaders.hasHeader(TIMEOUT):
             return
         known, asked = METHODS[found], described(_metadata(request))
 
