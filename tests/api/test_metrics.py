@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import re
 from math import inf
+from types import SimpleNamespace
 
 from prometheus_client.parser import text_string_to_metric_families
 from twisted.trial.unittest import SynchronousTestCase
@@ -13,6 +14,7 @@ from tests.api.http.test_routes import HTTPCase
 from tests.server.harness import Running
 from twistedetcd.api.metrics import Metrics
 from twistedetcd.api.metrics.calls import label
+from twistedetcd.api.metrics.families import gauges, page
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code
 from twistedetcd.interfaces import PeerStatistics
@@ -66,6 +68,13 @@ class MetricsTests(SynchronousTestCase):
             self.assertEqual(value, found[name], name)
         self.running.end_turn()
         self.assertEqual(3, samples(self.metrics.text())["etcd_debugging_mvcc_keys_total"])
+
+    def test_whole_numbers(self):
+        """Whole sample values have no fraction; help texts, labels and other values are unchanged."""
+        family = gauges("a", "Since 1.0", [({"v": "3.0"}, value) for value in (10, -1, 1.05, 2e6)])
+        lines = page(SimpleNamespace(collect=lambda: [family])).decode().splitlines()
+        self.assertEqual("# HELP a Since 1.0", lines[0])
+        self.assertEqual([f'a{{v="3.0"}} {value}' for value in ("10", "-1", "1.05", "2e+06")], lines[2:])
 
     def test_process(self) -> None:
         """What everybody wants to know of a process is there, too."""
@@ -204,7 +213,7 @@ class PageTests(HTTPCase):
                 b"text/plain; version=0.0.4; charset=utf-8; escaping=underscores",
                 response.headers[b"Content-Type"],
             )
-            self.assertIn(b"etcd_server_has_leader 1.0", response.body)
+            self.assertIn(b"etcd_server_has_leader 1\n", response.body)
 
     def test_compressed(self) -> None:
         """Prometheus asks for gzip, and gets it."""

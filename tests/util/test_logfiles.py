@@ -38,6 +38,11 @@ class LogFileTests(SynchronousTestCase):
         self.assertEqual([], self.write(50, None))
         self.assertEqual(5000, os.path.getsize(self.path))
 
+    def test_default_size(self):
+        """A maxsize of 0 means 100 megabytes."""
+        self.assertEqual([], self.write(1000, parse_rotation('{"maxsize": 0}')))
+        self.assertEqual(1, len(self.write(1, Rotation(maxsize=0))))
+
     def test_rotated(self) -> None:
         """No file is longer than allowed, and nothing is lost."""
         now = iter(range(1_700_000_000, 1_800_000_000))

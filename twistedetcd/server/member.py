@@ -183,7 +183,7 @@ class EtcdServer:
         if self.intake.closed is None:
             for task in self._controllers.periodic:
                 task.start()
-        return self._readiness.wait()
+        return self._readiness.wait().addCallback(lambda _: self.clustering.ready())
 
     def stop(self) -> Deferred[None]:
         """

@@ -21,7 +21,7 @@ class Rotation(NamedTuple):
     """Log rotation and retention settings, with etcd's field names."""
 
     maxsize: int = 100
-    """The size in megabytes at which the log file is rotated."""
+    """The size in megabytes at which the log file is rotated; 0 means the default."""
     maxage: int = 0
     """Days to keep rotated files; 0 means no limit."""
     maxbackups: int = 0
@@ -29,6 +29,11 @@ class Rotation(NamedTuple):
     localtime: bool = False
     """Whether rotated files are named with local time instead of UTC."""
     compress: bool = False
+
+    @property
+    def file_bytes_max(self) -> int:
+        """The size at which the log file is rotated."""
+        return (self.maxsize or Rotation().maxsize) * MEGABYTE
 
 
 def parse_rotation(text: str) -> Rotation:
@@ -85,7 +90,7 @@ class LogFile:
     def write(self, text: str) -> int:
         """Append text, rotating the file first if it would exceed its size limit."""
         rotation = self._rotation
-        if rotation is not None and self._bytes and self._bytes + len(text) > rotation.maxsize * MEGABYTE:
+        if rotation is not None and self._bytes and self._bytes + len(text) > rotation.file_bytes_max:
             self._rotate(rotation)
         self._bytes += len(text)
         return self._file.write(text)

@@ -64,6 +64,11 @@ def disk_times() -> Histogram:
     return Histogram(0.001, 2, 14)
 
 
+def defragmentation_times() -> Histogram:
+    """Create a histogram for the duration of defragmentation, in seconds."""
+    return Histogram(0.1, 2, 13)
+
+
 def quick_times() -> Histogram:
     """Create a histogram for the latencies of in-memory operations, in seconds."""
     return Histogram(0.0001, 2, 20)

@@ -114,6 +114,15 @@ class VersionsTests(SynchronousTestCase):
             answer.callback(b"3.6.0")
         self.assertEqual(([], []), (self.proposed, self.clock.getDelayedCalls()))
 
+    def test_restart(self):
+        """A member that already knows the cluster version logs its capabilities when it starts."""
+        self.cluster.set_version("3.6.0")
+        with capturedLogs() as events:
+            Versions(self.clock, self.cluster, 1, "3.6.0", self.versions._peers, lambda *_: None)
+        self.assertEqual(
+            ["enabled capabilities for version cluster_version=3.6"], [*map(formatEvent, events)]
+        )
+
     def test_told(self) -> None:
         """Each change that is applied is logged, once."""
         with capturedLogs() as events:
@@ -133,11 +142,14 @@ class VersionsTests(SynchronousTestCase):
         self.assertEqual(
             [
                 "set initial cluster version cluster_version=3.5.0",
+                "enabled capabilities for version cluster_version=3.5",
                 "updated cluster version from=3.5.0 to=3.6.0",
+                "enabled capabilities for version cluster_version=3.6",
                 "the cluster is to be downgraded target_version=3.5.0",
                 "the downgrade was cancelled target_version=3.5.0",
                 "the cluster is to be downgraded target_version=3.5.0",
                 "updated cluster version from=3.6.0 to=3.5.0",
+                "enabled capabilities for version cluster_version=3.5",
                 "the cluster has been downgraded cluster_version=3.5.0",
             ],
             [formatEvent(event) for event in events],

@@ -20,7 +20,6 @@ _GAUGES = (
     "etcd_grpc_proxy_cache_misses_total",
     "etcd_grpc_proxy_watchers_coalescing_total",
     "etcd_debugging_store_watchers",
-    "etcd_disk_defrag_inflight",
 )
 _COUNTERS = (
     "etcd_grpc_proxy_events_coalescing_total",
@@ -36,7 +35,6 @@ _HISTOGRAMS = {
     "etcd_debugging_disk_backend_commit_spill_duration_seconds": disk_times(),
     "etcd_debugging_snap_save_marshalling_duration_seconds": disk_times(),
     "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds": Histogram(0.5, 2, 14),
-    "etcd_disk_backend_defrag_duration_seconds": Histogram(0.1, 2, 13),
 }
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 
 from prometheus_client import generate_latest
@@ -14,6 +15,7 @@ from twistedetcd.util.statistics import Histogram
 Labelled = Iterable[tuple[Mapping[str, str], float]]
 """Values, each with its labels."""
 NO_LABELS: Mapping[str, str] = {}
+_WHOLE_SAMPLE = re.compile(rb"^([^#\n].*)\.0$", re.MULTILINE)
 
 
 def gauges(name: str, text: str, values: Labelled) -> Metric:
@@ -41,8 +43,9 @@ def counters(name: str, text: str, values: Labelled) -> Metric:
 
 
 def page(registry: Collector) -> bytes:
-    """Render a registry in the Prometheus text format."""
-    return generate_latest(registry).replace(b" untyped\n", b" counter\n")  # matches only TYPE lines
+    """Render a registry in the Prometheus text format, with whole numbers as Go prints them."""
+    text = _WHOLE_SAMPLE.sub(rb"\1", generate_latest(registry))
+    return text.replace(b" untyped\n", b" counter\n")  # matches only TYPE lines
 
 
 def counter(name: str, text: str, value: float) -> Metric:

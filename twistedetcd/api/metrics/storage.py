@@ -10,11 +10,13 @@ from prometheus_client.core import Metric
 from twistedetcd.api.metrics.families import counter, gauge, histogram
 from twistedetcd.interfaces import ILogObservatory, IStoreObservatory
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.util.statistics import defragmentation_times
 
 
 def collect(member: EtcdServer) -> Iterator[Metric]:
     yield from _keys(member)
     yield from _engine(member)
+    yield from _defragmentation(member)
     yield from _log(member)
     yield from _compactions(member)
 
@@ -51,6 +53,13 @@ def _engine(member: EtcdServer) -> Iterator[Metric]:
     yield histogram(
         "etcd_debugging_disk_backend_commit_write_duration_seconds", "Backend commit latency.", times
     )
+
+
+def _defragmentation(member: EtcdServer) -> Iterator[Metric]:
+    job = member.defragmentation
+    running, times = (False, defragmentation_times()) if job is None else (job.running, job.times)
+    yield gauge("etcd_disk_defrag_inflight", "Whether the backend is being defragmented.", running)
+    yield histogram("etcd_disk_backend_defrag_duration_seconds", "Time to defragment the backend.", times)
 
 
 def _log(member: EtcdServer) -> Iterator[Metric]:

@@ -201,6 +201,10 @@ class Clustering:
 
     # Members.
 
+    def ready(self) -> None:
+        """Log the publication even if a restart needed none, because supervisors wait for that line."""
+        self._publishing.log_published()
+
     def missing(self) -> str:
         """Return why the cluster state prevents serving clients, or an empty string."""
         if not self._publishing.done:

@@ -72,6 +72,10 @@ class AttributePublisher:
 
     def reply(self, message: bytes) -> None:
         """Log the first successful publication. A removed member's request succeeds without effect."""
+        self.log_published()
+
+    def log_published(self) -> None:
+        """Log, once per start, that the cluster has this member's attributes."""
         if self.done and not self._logged:
             self._logged = True
             log_event(

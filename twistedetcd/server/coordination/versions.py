@@ -64,6 +64,13 @@ class Versions:
         self._term = 0  # incremented on role changes, to ignore stale responses
         self._known = (cluster.version, cluster.downgrade)
         peers.answers[VERSION] = lambda body: succeed(own.encode())
+        self._log_capabilities()
+
+    def _log_capabilities(self) -> None:
+        """Log the line that some supervisors wait for at every start."""
+        if self._cluster.version:
+            minor = ".".join(self._cluster.version.split(".")[:2])
+            log_event(self._log.info, "enabled capabilities for version", cluster_version=minor)
 
     def applied(self) -> None:
         """Log any change of the cluster version or downgrade target."""
@@ -75,6 +82,8 @@ class Versions:
             log_event(self._log.info, "set initial cluster version", cluster_version=cluster.version)
         elif cluster.version != version:
             log_event(self._log.info, "updated cluster version", **{"from": version, "to": cluster.version})
+        if cluster.version != version:
+            self._log_capabilities()
         if cluster.downgrade == target:
             return
         if cluster.downgrade:

@@ -21,6 +21,7 @@ from twistedetcd.interfaces import Batch, IBackend, IReadTransaction, RunInThrea
 from twistedetcd.mvcc.pending import Pending
 from twistedetcd.server.storage.committer import Committer
 from twistedetcd.util.log_events import log_event, seconds
+from twistedetcd.util.statistics import defragmentation_times
 
 SLICE_KEYS = 1000
 SLICE_BYTES = 512 * 1024
@@ -106,6 +107,7 @@ class Defragmentation:
         self._waiting: list[Deferred[None]] = []
         self._stopped = False
         self.running = False
+        self.times = defragmentation_times()
 
     def run(self) -> Deferred[None]:
         """
@@ -156,6 +158,7 @@ class Defragmentation:
             raise
         finally:
             view.close()
+        self.times.add(self._now() - began)
         log_event(
             self._log.info,
             "finished defragmenting",
