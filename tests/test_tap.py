@@ -247,12 +247,12 @@ class ProcessTests(TapCase):
         self.assertEqual([1], statuses)
 
     def test_removed(self) -> None:
-        """A member that is removed while it serves ends the process with status 1, and says why."""
+        """A member that is removed while it serves ends the process with status 0, and says why."""
         process, ended = self.process()
         process._etcd.ready.callback(None)
         with capturedLogs() as logged:
             process._etcd._fatal(Failure(MemberRemovedError()))
-        self.assertEqual([tap._exit_failed, "stop"], ended)
+        self.assertEqual(["stop"], ended)
         self.assertEqual(
             ["the member has been permanently removed from the cluster"],
             [event["reason"] for event in logged],
@@ -267,11 +267,11 @@ class ProcessTests(TapCase):
 
         self.patch(process._etcd, "startService", start)
         with capturedLogs() as logged:
-            self.assertEqual(1, self.assertRaises(SystemExit, process.startService).code)
+            self.assertEqual(0, self.assertRaises(SystemExit, process.startService).code)
         self.assertIn("removed from the cluster", str(logged[-1]["reason"]))
         process, ended = self.process()
         process._etcd._fatal(Failure(MemberRemovedError()))
-        self.assertEqual([tap._exit_failed, "stop"], ended)
+        self.assertEqual(["stop"], ended)
 
     def test_cannot_write_at_the_end(self) -> None:
         """What the engine refuses when the member stops is one sentence and status 1, not a traceback."""

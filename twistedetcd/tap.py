@@ -1,5 +1,5 @@
 """
-The twistd plugin, and the only module that changes process-wide settings.
+The twistd plugin, which also applies all process-wide settings.
 
 ``twistd etcd FLAGS`` passes the raw flags to `twistedetcd.config.parse`.  Garbage collection, logging,
 signals, the exit status and systemd notifications are handled here, because an application that embeds
@@ -13,7 +13,6 @@ import ctypes
 import faulthandler
 import gc
 import os
-import resource
 import signal
 import sys
 import time
@@ -33,7 +32,7 @@ from twisted.python.failure import Failure
 from twisted.python.logfile import LogFile as TwistdLogFile
 from twisted.python.usage import Options as TwistedOptions
 
-from twistedetcd.cli import aliases
+from twistedetcd.cli import aliases, system
 from twistedetcd.cli import tcp_proxy as gateway
 from twistedetcd.cli.daemon import StartupStatus
 from twistedetcd.cli.logs import observer
@@ -76,6 +75,7 @@ class Options(TwistedOptions):
     has_log_flags = False
 
     def parseOptions(self, options: Sequence[str] | None = None) -> None:
+        system.choose_reactor()
         words = list(options or ())
         command = words[0] if words else ""
         try:
@@ -118,12 +118,12 @@ class CannotStartError(SystemExit, Exception):
     """
     An exit that twistd cleans up after.
 
-    As an `Exception`, it makes twistd remove its PID file and report the error to the parent process.  As a
-    `SystemExit`, it exits with status 1 and no traceback; the reason has already been logged.
+    As an `Exception`, it makes twistd remove its PID file.  As a `SystemExit`, it exits with ``status``
+    and no traceback; the reason has already been logged.
     """
 
-    def __init__(self, reason: str) -> None:
-        super().__init__(1)
+    def __init__(self, reason: str, status: int = 1) -> None:
+        super().__init__(status)
         self._reason = reason
 
     def __str__(self) -> str:
@@ -167,8 +167,7 @@ class OwnProcess(MultiService):
         stop_once()
         print_threads()
         ignore_signals()
-        _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # each client needs one
+        system.raise_file_limit()
         clock: Any = reactor
         self._manager.begin(clock)
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # a start that is interrupted has no traceback
@@ -208,7 +207,7 @@ class OwnProcess(MultiService):
 
 class MemberProcess(OwnProcess):
     """
-    A standalone member.  It exits with status 1 if the member cannot start, fails or is removed.
+    A standalone member.  It exits with status 1 if the member cannot start or fails, and 0 if it is removed.
 
     Args:
         config: The member's configuration.
@@ -231,7 +230,10 @@ class MemberProcess(OwnProcess):
 
     def _failed(self, failure: Failure) -> None:
         self._stop_reason = failure.getErrorMessage()
-        end_failed()
+        if failure.check(MemberRemovedError):
+            _stop_reactor()  # status 0, so that a supervisor does not restart it
+        else:
+            end_failed()
 
     def _waiting(self, awaited: str) -> None:
         """Fail now if a port is unusable, and limit how long the ``twistd`` command waits."""
@@ -261,7 +263,12 @@ class MemberProcess(OwnProcess):
             super().startService()
         except (MemberError, MemberRemovedError) as error:
             _log.critical("The member cannot start: {reason}", reason=str(error))
-            raise CannotStartError(str(error)) from None
+            # twistd's own report spends a third of its 100 bytes on the class name.  Ours waits for the
+            # exit, when the PID file is gone.
+            if self._twistd:
+                self._status.postpone()
+                atexit.register(self._status.fail, str(error))
+            raise CannotStartError(str(error), 0 if isinstance(error, MemberRemovedError) else 1) from None
 
     def not_stopped(self, failure: Failure) -> None:
         if not failure.check(MemberError):
@@ -409,10 +416,14 @@ def keep_time() -> None:
 
 def end_failed() -> None:
     """End the process with status 1, once its services have stopped."""
+    atexit.register(_exit_failed)
+    _stop_reactor()
+
+
+def _stop_reactor() -> None:
     from twisted.internet import reactor
 
     stopping: Any = reactor
-    atexit.register(_exit_failed)
     stopping.callWhenRunning(stopping.stop)
 
 
@@ -442,6 +453,8 @@ def makeService(options: Options) -> IService:
 
 def main() -> None:
     """Run the ``twistedetcd`` command, which is equivalent to ``twistd -n --pidfile= etcd``."""
+    system.set_process_name(sys.argv)
+    system.choose_reactor()
     from twisted.scripts.twistd import run
 
     sys.argv[1:1] = ["-n", "--pidfile=", "etcd"]

@@ -117,7 +117,7 @@ class LearnerTests(ClusterCase):
 
 
 class RemovedTests(ClusterCase):
-    """A removed member ends with status 1, as often as it is started, and says why."""
+    """A removed member ends with status 0, as often as it is started, and says why."""
 
     def test_removed(self) -> None:
         """One that runs; one that was down, at its next start; a learner that was down; the leader."""
@@ -143,7 +143,7 @@ class RemovedTests(ClusterCase):
     def check_removed(self, name: str) -> None:
         """It ends; the cluster goes on without it."""
         status, log = self.end_of(self.members[name])
-        self.assertEqual(1, status, log)
+        self.assertEqual(0, status, log)
         self.assertIn(REMOVED, log)
 
 
@@ -152,7 +152,7 @@ class RefusedStartTests(ClusterCase):
 
     @if_long
     def test_refused(self) -> None:
-        """Another token, lists that do not match, data lost or exchanged: it ends, and disturbs nobody."""
+        """Lists that do not match, data lost or exchanged: it ends, and disturbs nobody."""
         members = self.found(flags=QUICK)
         members.start()
         load = self.write()
@@ -167,8 +167,6 @@ class RefusedStartTests(ClusterCase):
 
         # It has lost its data.
         self.check_refused(name, "has already been bootstrapped")
-        # The same with another token, so that it would have another id, in another cluster.
-        self.check_refused(name, "cluster ID mismatch", "--initial-cluster-token=other")
         others = [other for other in members.servers if other != name]
         # It joins, and does not know all.
         existing = "--initial-cluster-state=existing"

@@ -115,7 +115,8 @@ class LifeTests(ProcessCase):
         process = server.run("--backend=nosql")
         self.assertEqual(1, process.wait(END_SECONDS_MAX), server.log.read_text())
         server.process = None
-        self.assertIn("CannotStartError", server.log.read_text())  # twistd cuts the sentence short
+        self.assertIn("unknown backend", server.log.read_text())
+        self.assertNotIn("CannotStartError", server.log.read_text())
         self.assertIn("unknown backend 'nosql'", log.read_text())
         self.assertNotIn("Traceback", log.read_text())
         self.assertFalse(pid_file.exists())

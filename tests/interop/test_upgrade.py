@@ -264,7 +264,7 @@ class UpgradeTests(UpgradeCase):
         load.leave(name)
         members.remove(name)
         status, log = self.end_of(members[name])
-        self.assertEqual(int(release != self.old), status, log)  # the first release ended with 0
+        self.assertEqual(0, status, log)
         members.drop(name)
         load.wait_for_more(5, *members.servers)
 

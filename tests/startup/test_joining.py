@@ -9,6 +9,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
+from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.cluster.member import member_id
@@ -98,9 +99,12 @@ class FoundTests(EnterCase):
         )
 
     def test_another_cluster(self) -> None:
-        """Where there is another cluster none is founded: their members would never talk."""
+        """Members of an old cluster cause a warning, and the member starts."""
         others = {f"{URLS['b']}/members": [fields("b", 2)]}
-        self.assertIn("cluster ID mismatch", self.refused(config("a"), others))
+        with capturedLogs() as events:
+            self.assertIsNone(self.enter(config("a"), others))
+        [warning] = [event for event in events if event["log_level"].name == "warn"]
+        self.assertIn("cluster ID mismatch", warning["reason"])
 
     def test_not_named(self) -> None:
         """Flags that do not name it are refused before anybody is asked."""

@@ -88,7 +88,8 @@ class Notifier:
         address = os.fsencode(self._path)
         address = b"\0" + address[1:] if address.startswith(b"@") else address
         try:
-            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as manager:
+            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+                manager.setblocking(False)
                 manager.sendto("\n".join(self._unsent).encode(), address)
         except BlockingIOError:
             self._retry = self._clock.callLater(RETRY_SECONDS, self._send)

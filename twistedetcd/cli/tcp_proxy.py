@@ -25,6 +25,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from twistedetcd.cli.addresses import normalize_endpoint
 from twistedetcd.cli.flags import DURATION, TEXT, Flag, Kind, MisuseError, parse_flags, with_two_hyphens
 from twistedetcd.cli.usage import options_text
 from twistedetcd.client.dialing import parse_endpoint
@@ -52,11 +53,11 @@ class GatewayConfig(NamedTuple):
 
 
 def _members(text: str) -> list[Listed]:
-    return [Listed(*parse_endpoint(member)) for member in (text or _MEMBER).split(",")]
+    return [Listed(*parse_endpoint(normalize_endpoint(member))) for member in (text or _MEMBER).split(",")]
 
 
 def _address(text: str) -> tuple[str, int]:
-    return parse_endpoint(text)[1:]
+    return parse_endpoint(normalize_endpoint(text, "0.0.0.0"))[1:]
 
 
 _MEMBER = "127.0.0.1:2379"

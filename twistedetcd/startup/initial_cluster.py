@@ -66,7 +66,7 @@ def check_new(entrance: JoinInfo, members: Sequence[Member]) -> None:
 
 def check_same_cluster(entrance: JoinInfo, members: Sequence[Member], number: int) -> None:
     """
-    Refuse to bootstrap if the listed peers belong to a different cluster, which would reject this member.
+    Check that the listed peers belong to the same cluster; any others reject this member.
 
     Args:
         entrance: This member's identity, from `initial_cluster_of`.

@@ -69,7 +69,7 @@ async def enter(config: Config, get: Get, clock: IReactorTime) -> JoinInfo | Non
 
     Raises:
         ConfigError: ``--initial-cluster`` does not list this member.
-        MemberError: No member of the existing cluster responds, its membership or ID does not match the
+        MemberError: No member of the existing cluster responds, its membership does not match the
             flags, its version is unsupported, or this member has started before.
     """
     if config.initial_cluster_state == "existing":
@@ -79,7 +79,7 @@ async def enter(config: Config, get: Get, clock: IReactorTime) -> JoinInfo | Non
 
 
 async def _check_bootstrap(config: Config, get: Get, clock: IReactorTime) -> None:
-    """Refuse to bootstrap if a peer belongs to another cluster or knows this member as already started."""
+    """Refuse to bootstrap if a peer knows this member as already started."""
     founding = initial_cluster_of(config)
     get = _with_timeout(get, clock)
 
@@ -90,7 +90,10 @@ async def _check_bootstrap(config: Config, get: Get, clock: IReactorTime) -> Non
             _log.info("could not fetch the member list from a peer: {reason}", reason=str(error))
             return
         check_new(founding, members)
-        check_same_cluster(founding, members, number)
+        try:
+            check_same_cluster(founding, members, number)
+        except MemberError as error:  # the peers of an old cluster may be about to be replaced
+            _log.warn("waiting for the members of the new cluster: {reason}", reason=str(error))
 
     await _all([ask(urls) for urls in _others(config)])
 

@@ -6,6 +6,7 @@ import random
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from twistedetcd.cli.addresses import normalize_endpoint
 from twistedetcd.cli.errors import BAD_CONNECTION, CommandError, bad_arguments
 from twistedetcd.client.channel import NetworkChannel
 from twistedetcd.client.dialing import Dialer
@@ -53,7 +54,7 @@ def connect(
             **more,
         )
         channel = NetworkChannel(
-            endpoints,
+            [normalize_endpoint(endpoint) for endpoint in endpoints],
             dialer.connect,
             reactor,
             random.random,

@@ -1,0 +1,61 @@
+"""The operating system settings of a standalone process."""
+
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+from unittest import mock, skipUnless
+
+from twisted.logger import capturedLogs
+from twisted.trial.unittest import SynchronousTestCase
+
+from twistedetcd.cli import system
+
+NAMED = """
+import sys
+from twistedetcd.cli.system import set_process_name
+set_process_name(sys.argv)
+for name in ("comm", "cmdline", "environ"):
+    print(open("/proc/self/" + name).read().replace("\\0", " ").strip())
+"""
+
+
+class SystemTests(SynchronousTestCase):
+    """Process name, reactor and descriptor limit."""
+
+    @skipUnless(sys.platform == "linux", "needs /proc")
+    def test_name(self):
+        """The process appears under the name of its script, with its arguments and environment."""
+        script = Path(self.mktemp()).absolute().with_name("etcd")
+        script.write_text(NAMED)
+        script.chmod(0o755)
+        for path, shown in ((str(script.parent), "etcd"), ("/nonexistent", script)):
+            output = subprocess.check_output([sys.executable, script, "-a"], env={"PATH": path}, text=True)
+            self.assertEqual(["etcd", f"{shown} -a", f"PATH={path}"], output.splitlines())
+
+    def test_reactor(self):
+        """Only macOS gets kqueue, and only if no reactor was chosen."""
+        self.patch(system, "select", SimpleNamespace(kqueue=object()))
+        for is_mac, modules, expected in (
+            (True, [], ["kqueue"]),
+            (False, [], []),
+            (True, ["twisted.internet.reactor"], []),
+        ):
+            installed = []
+            self.patch(system, "installReactor", installed.append)
+            self.patch(system, "platform", SimpleNamespace(isMacOSX=mock.Mock(return_value=is_mac)))
+            self.patch(system, "sys", SimpleNamespace(modules=modules))
+            system.choose_reactor()
+            self.assertEqual(expected, installed)
+
+    def test_file_limit(self):
+        """If the hard limit is refused, a lower one is tried; refusing that too is only a warning."""
+        for second, warnings in ((None, 0), (OSError, 1)):
+            resource = mock.Mock()
+            resource.getrlimit.return_value = (256, 2**63 - 1)
+            resource.setrlimit.side_effect = [ValueError, second]
+            self.patch(system, "resource", resource)
+            with capturedLogs() as events:
+                system.raise_file_limit()
+            resource.setrlimit.assert_called_with(resource.RLIMIT_NOFILE, (10240, 2**63 - 1))
+            self.assertEqual(warnings, len(events))

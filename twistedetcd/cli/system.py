@@ -1,0 +1,52 @@
+"""Operating system settings of a standalone process: its name, reactor and file descriptor limit."""
+
+from __future__ import annotations
+
+import os
+import resource
+import select
+import shutil
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+
+from twisted.application.reactors import installReactor
+from twisted.logger import Logger
+from twisted.python.runtime import platform
+
+_MACOS_OPEN_MAX = 10240
+_log = Logger()
+
+
+def set_process_name(argv: Sequence[str]) -> None:
+    """Hide the interpreter from the command line, so that ``pgrep`` and ``pidof`` find the program."""
+    program, *arguments = argv
+    if not os.path.isfile(program):  # python -c
+        return
+    os.environ.setdefault("SPT_NOENV", "1")  # keeps /proc/PID/environ intact; must precede the import
+    from setproctitle import setproctitle, setthreadtitle
+
+    name = os.path.basename(program)
+    # The kernel passes a script its path, even if it was started by name.
+    title = " ".join([name if shutil.which(name) == program else program, *arguments])
+    setproctitle(os.fsencode(title).decode(errors="replace"))
+    setthreadtitle(name)  # the name that ``pgrep -x`` and ``killall`` match
+
+
+def choose_reactor() -> None:
+    """Avoid Twisted's default on macOS, ``select``, which is limited to 1,024 descriptors."""
+    if platform.isMacOSX() and "twisted.internet.reactor" not in sys.modules:
+        installReactor("kqueue" if hasattr(select, "kqueue") else "poll")
+
+
+def raise_file_limit() -> None:
+    """Raise the soft limit on file descriptors as far as allowed, since each client needs one."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft == hard:
+        return
+    # macOS reports an unlimited hard limit, but may reject a soft limit above OPEN_MAX.
+    for wanted in (hard, max(soft, _MACOS_OPEN_MAX)):
+        with suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            return
+    _log.warn("cannot raise the file descriptor limit above {limit}", limit=soft)
