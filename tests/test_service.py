@@ -844,7 +844,7 @@ class DefragmentationTests(ServiceCase):
         yield etcd.member.compactions.idle()
         yield etcd.member.committed_to_disk()
         before = etcd.member.pending.size_bytes()
-        for life in (1, 2):
+        for _ in range(2):
             defragmenting = etcd.member.defragmentation.run()
             both = etcd.member.defragmentation.run()
             for number in range(50):
@@ -855,7 +855,7 @@ class DefragmentationTests(ServiceCase):
             yield put(etcd, b"after")
             hashed = yield etcd.member.hash(0)
             yield etcd.stopService()
-            self.assertEqual(["backend", f"store-{life}"], self.place())
+            self.assertEqual(["backend", "db", "db-lock"], self.place())
             etcd = yield self.started()
             again = yield etcd.member.hash(0)
             self.assertEqual(hashed, again)
@@ -889,11 +889,11 @@ class DefragmentationTests(ServiceCase):
         yield ask(etcd, "compaction", CompactionRequest(revision=60))
         yield etcd.member.compactions.idle()
         yield etcd.stopService()
-        for threshold, places in ((100, ["backend", "db.lmdb", "db.lock"]), (1, ["backend", "store-1"])):
+        for threshold, is_small in ((100, False), (1, True)):
             etcd = yield self.started(f"--bootstrap-defrag-threshold-megabytes={threshold}")
             self.assertEqual(1, etcd.member.store.count(b"a", b"z"))
             yield etcd.stopService()
-            self.assertEqual(places, [name for name in self.place() if not name.endswith("-lock")])
+            self.assertEqual(is_small, os.path.getsize(f"{self.directory}/member/snap/db") < 1_000_000)
 
     @inlineCallbacks
     def test_broken_off(self) -> Any:
@@ -903,14 +903,14 @@ class DefragmentationTests(ServiceCase):
         stopping = etcd.member.defragmentation.run()
         yield etcd.stopService()
         yield self.assertFailure(stopping, StoppedError)
-        self.assertNotIn("store-1", self.place())
+        self.assertEqual(["backend", "db", "db-lock"], self.place())
         left = os.path.join(self.directory, "member", "snap", "store-1")
         os.mkdir(left)
         backend = open_backend("lmdb", left)
         backend.write({b"key": {b"no revision": b""}})
         backend.close()
         etcd = yield self.started()
-        self.assertNotIn("store-1", self.place())
+        self.assertEqual(["backend", "db", "db-lock"], self.place())
         yield etcd.member.defragmentation.run()
         yield etcd.stopService()
         etcd = yield self.started()
@@ -923,7 +923,7 @@ class DefragmentationTests(ServiceCase):
         yield put(etcd, b"a")
         self.patch(Replacement, "put_in_place", mock.Mock(side_effect=OSError(28, "No space left on device")))
         yield self.assertFailure(etcd.member.defragmentation.run(), OSError)
-        self.assertNotIn("store-1", self.place())
+        self.assertEqual(["backend", "db", "db-lock"], self.place())
         yield put(etcd, b"b")
         yield etcd.stopService()
         etcd = yield self.started()
@@ -1059,12 +1059,12 @@ class RefusalTests(ServiceCase):
             open_backend("nosql", self.directory)
 
     def test_store_of_an_etcd(self) -> None:
-        """It is left as it is: nothing of ours is put beside it."""
+        """A damaged etcd database is refused and left unchanged."""
         snap = os.path.join(self.directory, "member", "snap")
         os.makedirs(snap)
         with open(os.path.join(snap, "db"), "wb") as file:
             file.write(bytes(100))
-        self.assert_refused("snap holds an etcd database: convert it with `twistedetcdutl import ")
+        self.assert_refused("snap/db is invalid")
         self.assertEqual(["db"], os.listdir(snap))
 
     def test_backend_options(self) -> None:

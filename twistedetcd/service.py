@@ -51,6 +51,7 @@ from twistedetcd.startup.assembly import Assembly
 from twistedetcd.startup.backend_selection import Replacement, open_backend, remove_others
 from twistedetcd.startup.clientports import ClientPorts, connections_max
 from twistedetcd.startup.disk import in_use, log_options
+from twistedetcd.startup.etcd_conversion import convert_from_etcd
 from twistedetcd.startup.freeports import with_free_ports
 from twistedetcd.startup.host import Host
 from twistedetcd.startup.initial_cluster import JoinInfo
@@ -294,6 +295,7 @@ class EtcdService(MultiService):
             raise
 
     def _open(self, joined: JoinInfo | None) -> Deferred[None]:
+        convert_from_etcd(self._config)
         self._children.startService()  # each child now starts when it is added
         self._config, self._reserved_ports = with_free_ports(self._config)
         self._closers += [one.close for one in self._reserved_ports]

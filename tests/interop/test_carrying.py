@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from itertools import count, takewhile
 from threading import Event, Thread
 from typing import Any
@@ -24,10 +25,13 @@ from tests.interop.servers import (
 from twistedetcd.pb.rpc_pb2 import (
     CompactionRequest,
     DeleteRangeRequest,
+    DowngradeRequest,
     HashKVRequest,
     LeaseGrantRequest,
     LeaseTimeToLiveRequest,
     PutRequest,
+    RangeRequest,
+    StatusRequest,
     WatchCreateRequest,
     WatchRequest,
     WatchResponse,
@@ -91,6 +95,34 @@ class CarryingTests(SynchronousTestCase):
         run(reference_tool("etcdutl"), "snapshot", "restore", saved, f"--data-dir={again.data}", *flags)
         again.start()
         self.compare(again, expected)
+
+    def test_swap(self) -> None:
+        """A killed etcd's directory is served in place and converted back, with equal keys and revisions."""
+
+        def content(server: Server) -> Any:
+            found = server.call(f"{KV}Range", RangeRequest(key=b"\0", range_end=b"\0"))
+            return found.header.cluster_id, found.header.member_id, found.header.revision, list(found.kvs)
+
+        self.etcd.call(f"{KV}Put", PutRequest(key=b"last"))
+        expected = content(self.etcd)
+        self.etcd.stop(signal.SIGKILL)
+        ours = our_server(self.mktemp())
+        self.addCleanup(ours.clean_up)
+        ours.start(f"--data-dir={self.etcd.data}")
+        self.assertEqual(expected, content(ours))
+
+        def has_version(version: str) -> bool:
+            status = ours.call("/etcdserverpb.Maintenance/Status", StatusRequest())
+            return bool(status.storageVersion == version)
+
+        wait_until(lambda: has_version("3.6.0"), "the upgrade")
+        ours.call("/etcdserverpb.Maintenance/Downgrade", DowngradeRequest(action="ENABLE", version="3.5"))
+        wait_until(lambda: has_version("3.5.0"), "the downgrade")
+        ours.call(f"{KV}Put", PutRequest(key=b"ours"))
+        expected = content(ours)
+        ours.stop()
+        run(script("twistedetcdutl"), "convert", f"--data-dir={self.etcd.data}", "--to=etcd")
+        self.assertEqual(expected, content(self.etcd.start()))
 
     def test_directory_in_use(self) -> None:
         """Import and export refuse the data directory of a running etcd, and write nothing."""

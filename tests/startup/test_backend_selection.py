@@ -13,6 +13,7 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.backends import berkeleydb
+from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.errors import BackendError, MemberError, StoreInDoubtError
 from twistedetcd.interfaces import IBackend
 from twistedetcd.schema import CONSISTENT_INDEX, META
@@ -35,11 +36,12 @@ def failing(from_call: int, calls: float = 1) -> Callable[[int], None]:
 
 
 class EnginesCase(SynchronousTestCase):
-    """A directory with a store that has one key."""
+    """A directory in the layout of earlier releases, with a store that has one key."""
 
     def setUp(self) -> None:
         self.directory = self.mktemp()
         os.mkdir(self.directory)
+        LMDBBackend(self.directory).close()
         self.write(b"first")
 
     def write(self, *keys: bytes) -> None:
@@ -170,7 +172,7 @@ class OthersTests(EnginesCase):
         for applied, found in ((0, [b"first"]), (9, [b"first", b"later"])):
             os.rename(mark, f"{mark}.aside")
             os.rename(os.path.join(self.directory, "store-1"), os.path.join(self.directory, "aside"))
-            backend = open_backend("lmdb", self.directory)
+            backend = LMDBBackend(self.directory)
             backend.write({b"key": {b"first": b"", b"later": b""}})
             backend.write({META: {CONSISTENT_INDEX: applied.to_bytes(8, "big")}})
             backend.close()

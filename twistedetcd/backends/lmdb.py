@@ -10,8 +10,10 @@ from __future__ import annotations
 import errno
 import mmap
 import os
+import struct
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack
 from functools import cache
 from itertools import islice
 from typing import Any, ClassVar, NamedTuple
@@ -32,6 +34,18 @@ _READERS_MAX = 126
 _READERS_BYTES = 8192  # size of the reader table; LMDB extends the file if necessary
 _SCARCE_BYTES = 64 * 1024 * 1024  # the maximum batch size
 _FILE = "db.lmdb"
+DATABASE = "db"
+"""The name of etcd's database file.  An LMDB file of this name takes precedence over ``db.lmdb``."""
+_MAGIC = (0xBEEFC0DE).to_bytes(4, sys.byteorder)
+_MAGIC_OFFSET = struct.calcsize("P") + 8  # follows the page header, which starts with a page number
+
+
+def is_lmdb(path: str) -> bool:
+    """Return whether a path names an LMDB data file, judging by its content."""
+    if not os.path.isfile(path):
+        return False
+    with open(path, "rb") as file:
+        return file.read(_MAGIC_OFFSET + len(_MAGIC))[_MAGIC_OFFSET:] == _MAGIC
 
 
 @implementer(IReadTransaction)
@@ -117,8 +131,10 @@ class LMDBBackend:
         map_bytes: Address space to reserve; the store cannot grow beyond it.  The default is `MAP_BYTES`,
             or a share of the available address space if that is less.
         read_only: Open an existing store without writing to any file.
+        file_name: The data file; by default `DATABASE` if that is an LMDB file, otherwise ``db.lmdb``.
 
     Attributes:
+        path: The data file's path, for error messages.
         reduced_map_bytes: The size of the map if a lack of address space has reduced it, otherwise ``None``.
 
     Raises:
@@ -127,21 +143,24 @@ class LMDBBackend:
 
     durable = True
 
-    def __init__(self, directory: str, map_bytes: int | None = None, read_only: bool = False) -> None:
-        path = os.path.join(directory, _FILE)
+    def __init__(
+        self, directory: str, map_bytes: int | None = None, read_only: bool = False, file_name: str = ""
+    ) -> None:
+        default = DATABASE if is_lmdb(os.path.join(directory, DATABASE)) else _FILE
+        self.path = path = os.path.join(directory, file_name or default)
         self.reduced_map_bytes = None
         if read_only:
             map_bytes = MAP_BYTES_MIN  # LMDB raises this to the size of the store.
         elif map_bytes is None:
             map_bytes = _default_map_bytes(path)
             self.reduced_map_bytes = map_bytes if map_bytes < MAP_BYTES else None
-        self._lock = locked(os.path.join(directory, LOCK_FILE), path, shared=read_only)
-        try:
+        with ExitStack() as locks:
+            if not file_name and default == _FILE:  # the lock that earlier releases take
+                locks.callback(os.close, locked(os.path.join(directory, LOCK_FILE), path, shared=read_only))
+            locks.callback(os.close, locked(path, path, shared=read_only))  # the lock that etcd takes
             if not read_only:
                 _allocate(f"{path}-lock")
-        except BackendError:
-            os.close(self._lock)
-            raise
+            self._locks = locks.pop_all()
         self._buckets: dict[bytes, _Bucket] = {}  # copy-on-write, because views read it concurrently
         try:
             self.environment = lmdb.open(
@@ -157,13 +176,13 @@ class LMDBBackend:
                 lock=not read_only,  # Our own lock excludes writers.
             )
         except lmdb.MemoryError as error:
-            os.close(self._lock)
+            self._locks.close()
             raise BackendError(
                 f"cannot open {path}: not enough address space; raise the limit (ulimit -v, LimitAS=) "
                 "or reserve less with --backend=lmdb:map-bytes=N"
             ) from error
         except lmdb.Error as error:
-            os.close(self._lock)
+            self._locks.close()
             raise BackendError(f"cannot open {path}: {error}") from error
         try:
             self._pad_file(path, read_only)
@@ -238,8 +257,9 @@ class LMDBBackend:
                 bucket_pages = self._pages_of_buckets(transaction)
             self._bucket_pages = bucket_pages
         except lmdb.Error as error:
-            path = self.environment.path()
-            raise BackendError(f"cannot write to {path}: {error}{_space_hint(error, path)}") from error
+            raise BackendError(
+                f"cannot write to {self.path}: {error}{_space_hint(error, self.path)}"
+            ) from error
 
     @staticmethod
     def _write_bucket(
@@ -276,11 +296,11 @@ class LMDBBackend:
 
     def unreadable(self, error: lmdb.Error) -> BackendError:
         """Return the error to raise when a read failed."""
-        return BackendError(f"cannot read {self.environment.path()}: {error}")
+        return BackendError(f"cannot read {self.path}: {error}")
 
     def close(self) -> None:
         self.environment.close()
-        os.close(self._lock)
+        self._locks.close()
 
 
 def _default_map_bytes(path: str) -> int:

@@ -11,7 +11,7 @@ from twistedetcd.errors import BackendError
 LOCK_FILE = "db.lock"
 
 
-def locked(lock_path: str, path: str, shared: bool = False) -> int:
+def locked(lock_path: str, path: str, shared: bool = False, create: bool = True) -> int:
     """
     Lock a database against any other opener, and return the descriptor that holds the lock until closed.
 
@@ -19,12 +19,15 @@ def locked(lock_path: str, path: str, shared: bool = False) -> int:
         lock_path: The lock file, which is created if necessary and never deleted.
         path: The database path, for error messages.
         shared: Exclude only writers.  This needs no write access, but the file must exist.
+        create: Whether a writer may create the file.
 
     Raises:
         BackendError: The database is in use, or the lock file cannot be opened.
     """
     try:
-        descriptor = os.open(lock_path, os.O_RDONLY if shared else os.O_RDWR | os.O_CREAT, 0o600)
+        descriptor = os.open(
+            lock_path, os.O_RDONLY if shared else os.O_RDWR | (os.O_CREAT if create else 0), 0o600
+        )
     except OSError as error:
         raise BackendError(f"cannot open {lock_path}: {error.strerror}") from error
     try:

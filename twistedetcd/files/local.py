@@ -6,6 +6,8 @@ import errno
 import fcntl
 import os
 import shutil
+import struct
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -15,6 +17,9 @@ from twistedetcd.interfaces import IFile, IFiles
 
 DIRECTORY_MODE = 0o700
 FILE_MODE = 0o600
+_F_OFD_SETLK = 37  # not exported by every build of Python
+# Linux's struct flock starts with the lock type; zeros in the other fields select the whole file.
+_WRITE_LOCK = struct.pack("h62x", fcntl.F_WRLCK)
 
 
 @contextmanager
@@ -80,8 +85,19 @@ class LocalFile:
             raise
 
     def lock(self) -> None:
-        """Take an exclusive, non-blocking ``flock``, which also excludes other opens in this process."""
+        """
+        Take an exclusive, non-blocking lock, which also excludes other opens in this process.
+
+        Earlier releases use ``flock``, and etcd on Linux an open file description lock.  Neither kind sees
+        the other, so both are taken.
+        """
         fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if sys.platform == "linux":
+            try:
+                fcntl.fcntl(self._descriptor, _F_OFD_SETLK, _WRITE_LOCK)
+            except OSError as error:
+                if error.errno != errno.EINVAL:  # Without kernel support, etcd uses flock too.
+                    raise
 
     def close(self) -> None:
         # Clear the descriptor first: the kernel may reuse its number even if close() fails.

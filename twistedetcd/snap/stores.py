@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from zope.interface import implementer
 
 from twistedetcd.errors import MemberError
-from twistedetcd.interfaces import Batch, IBackend, IFiles, IImage, IReadTransaction, Work
+from twistedetcd.interfaces import IBackend, IFiles, IImage, IReadTransaction, Work
 from twistedetcd.schema import AUTH, AUTH_REVISION, FIRST_AUTH_REVISION
 from twistedetcd.snap.bbolt.reading import ImageFile
 from twistedetcd.snap.bbolt.writing import Image, measure
@@ -22,7 +22,7 @@ from twistedetcd.util.work import finish
 _ALL = 1 << 64  # an index above all others
 
 
-def required_by_etcd(view: IReadTransaction) -> Batch:
+def required_by_etcd(view: IReadTransaction) -> dict[bytes, dict[bytes, bytes]]:
     """Return what a snapshot must add to a store: etcd takes a missing auth revision for 0 instead of 1."""
     return {} if view.get(AUTH, AUTH_REVISION) else {AUTH: {AUTH_REVISION: FIRST_AUTH_REVISION}}
 

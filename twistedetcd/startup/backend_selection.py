@@ -4,6 +4,9 @@ Selection, opening and replacement of a member's backend.
 A backend starts in ``member/snap``. Defragmentation moves it to ``member/snap/store-1`` and so on; the `MARK`
 file names the plugin and that subdirectory. A store is removed only once its replacement is durable, or the
 active store is known to match the WAL.
+
+LMDB is the exception, unless an earlier release created the directory: its file is always ``member/snap/db``,
+where tools expect etcd's database, and a replacement is renamed over it.
 """
 
 from __future__ import annotations
@@ -16,13 +19,15 @@ import signal
 import sys
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
+from itertools import count
 from tempfile import TemporaryDirectory
 from threading import current_thread, main_thread
 from typing import Any, NamedTuple
 
 from twisted.logger import Logger
 
+from twistedetcd.backends.lmdb import DATABASE, LMDBBackend, is_lmdb
 from twistedetcd.backends.locking import LOCK_FILE, locked
 from twistedetcd.config.plugins import chosen, found
 from twistedetcd.errors import BackendError, MemberError, StoreInDoubtError
@@ -34,7 +39,10 @@ from twistedetcd.util.log_events import log_event
 
 MARK = "backend"
 _LMDB_FILE = "db.lmdb"
+ETCD = "etcd"
+"""In `MARK`, means that ``db`` is etcd's again and that all other stores are obsolete."""
 _log = Logger()
+_numbers = count(1)
 FREED_BYTES = 8 << 20
 FREED_PAUSE_SECONDS = 0.01
 _PLACE = re.compile(r"store-([1-9][0-9]*)")
@@ -67,10 +75,15 @@ def open_backend(spec: str, directory: str, free_bytes_max: int = 0) -> IBackend
             f"the store in {directory} uses the backend {used.name}: start the member with "
             f"--backend={used.name}, or run twistedetcdutl convert"
         )
+    if used is None and has_etcd_database(directory):
+        raise MemberError(f"{directory} holds an etcd database that has not been converted")
     path = os.path.join(directory, "") if used is None else _store_path(directory, used)
     try:
         if used is None and getattr(factory, "durable", True):
             _check_new(directory)
+        if factory.name == "lmdb" and used in (None, Used("lmdb")) and not _has_lmdb(directory):
+            _create_lmdb(spec, directory)
+            used = Used("lmdb")
         backend = _open(factory, path, options)
         try:
             if used != _marked(directory) or (used is None and backend.durable):
@@ -87,6 +100,83 @@ def open_backend(spec: str, directory: str, free_bytes_max: int = 0) -> IBackend
     except OSError as error:
         raise BackendError(f"cannot open the {factory.name} backend in {directory}: {error}") from error
     return backend
+
+
+def _create_lmdb(spec: str, directory: str) -> None:
+    """Create ``db`` atomically, because a file without LMDB's header would be taken for etcd's."""
+    _mark(directory, Used("lmdb"))
+    replacement = Replacement(spec, directory)
+    try:
+        with closing(replacement.open()):
+            replacement.put_in_place()
+    finally:
+        replacement.discard()
+
+
+def _has_lmdb(directory: str) -> bool:
+    return _db_is_lmdb(directory) or os.path.exists(os.path.join(directory, _LMDB_FILE))
+
+
+def _db_is_lmdb(directory: str) -> bool:
+    return is_lmdb(os.path.join(directory, DATABASE))
+
+
+def has_etcd_database(directory: str) -> bool:
+    """Return whether ``member/snap`` has a ``db`` file that is not an LMDB store."""
+    return os.path.isfile(os.path.join(directory, DATABASE)) and not _db_is_lmdb(directory)
+
+
+def set_aside(directory: str) -> str:
+    """Durably rename etcd's database to an unused name, and return its new path."""
+    database = os.path.join(directory, DATABASE)
+    paths = (f"{database}.etcd-{number}" for number in count(1))
+    kept = next(path for path in paths if not os.path.lexists(path))
+    _rename(database, kept)
+    return kept
+
+
+def _set_aside_stray(directory: str) -> None:
+    """Rename the database that etcd creates when it is started on a directory of this server."""
+    if has_etcd_database(directory):
+        log_event(_log.warn, "ignored an etcd database beside this member's store", path=set_aside(directory))
+
+
+def activate(directory: str, staging: str) -> None:
+    """Make the closed store that `open_backend` created in ``staging`` the store of ``directory``."""
+    used = _marked(staging)
+    if used is None:
+        raise MemberError(f"{directory} has no database, and {staging} holds no converted store")
+    if used.name == "lmdb":
+        _mark(directory, used)
+        _rename(os.path.join(staging, DATABASE), os.path.join(directory, DATABASE))
+    else:
+        _mark(directory, Used(used.name, "store-1"))
+        _rename(staging, os.path.join(directory, "store-1"))
+
+
+def release_to_etcd(directory: str, path: str) -> None:
+    """Replace the active store with the durable bbolt file at ``path``.  Call `remove_stores` afterwards."""
+    remove_others(directory)
+    _mark(directory, _marked(directory))
+    _rename(path, os.path.join(directory, DATABASE))
+    _mark(directory, Used(ETCD))
+
+
+def remove_stores(directory: str) -> None:
+    """Remove what is left of this server's stores from a directory whose database is etcd's."""
+    if not os.path.exists(os.path.join(directory, MARK)):
+        _check_new(directory)
+    elif _marked(directory) is None:
+        for path in _places(directory, "") + _beside(directory, ""):
+            _remove(path)
+        LocalFiles().remove(os.path.join(directory, f"{DATABASE}-lock"))
+        LocalFiles().sync_directory(directory)
+        _mark(directory, None)
+
+
+def _rename(source: str, target: str) -> None:
+    os.replace(source, target)
+    LocalFiles().sync_directory(os.path.dirname(target))
 
 
 @contextmanager
@@ -141,7 +231,7 @@ def _is_writable(path: str) -> bool:
 def _temporary_copy(path: str) -> Iterator[str]:
     """Copy a store, without the raft snapshots and other stores next to it, and without its permissions."""
     with ExitStack() as stack:
-        if os.path.exists(lock := os.path.join(path, LOCK_FILE)):
+        if os.path.exists(lock := os.path.join(path, DATABASE if _db_is_lmdb(path) else LOCK_FILE)):
             stack.callback(os.close, locked(lock, path, shared=True))
         copy = stack.enter_context(TemporaryDirectory(prefix="twistedetcd-"))
         try:
@@ -244,8 +334,10 @@ def _marked(directory: str) -> Used | None:
         with open(os.path.join(directory, MARK)) as file:
             name, _, place = file.read().strip().partition(" ")
     except FileNotFoundError:
-        return Used("lmdb") if os.path.exists(os.path.join(directory, _LMDB_FILE)) else None
-    return Used(name, place)
+        return Used("lmdb") if _has_lmdb(directory) else None
+    if name == "lmdb" and not place and not _has_lmdb(directory) and has_etcd_database(directory):
+        return None  # etcd's database has replaced the store
+    return None if name == ETCD else Used(name, place)
 
 
 def _applied(directory: str, used: Used) -> int:
@@ -266,8 +358,10 @@ def remove_others(directory: str) -> None:
         OSError: The `MARK` file could not be made durable.
     """
     used = _marked(directory)
-    others = [] if used is None else _others(directory, used.place)
-    if others:
+    if used is None:
+        return
+    _set_aside_stray(directory)
+    if others := _others(directory, used):
         _mark(directory, used)  # rewritten because its last fsync may have failed
         _remove_all(others)
 
@@ -281,6 +375,16 @@ class Replacement:
         self._old = _marked(directory)
         before = _PLACE.fullmatch(self._old.place) if self._old is not None else None
         self._place = f"store-{1 + int(before[1]) if before else 1}"
+        is_old_layout = (
+            self._old is not None
+            and self._old.name == "lmdb"
+            and (self._old.place or (_has_lmdb(directory) and not _db_is_lmdb(directory)))
+        )
+        self._becomes_db = self._factory.name == "lmdb" and not is_old_layout
+        if self._becomes_db and not before:
+            # The active store may still be open under the path at which it was created.
+            self._place = f"store-{next(_numbers)}"
+        self._new: IBackend | None = None
         self._is_durable = getattr(self._factory, "durable", True)
         self._is_in_doubt = False
 
@@ -289,7 +393,8 @@ class Replacement:
         path = os.path.join(self._directory, self._place)
         shutil.rmtree(path, ignore_errors=True)  # left by an interrupted defragmentation
         os.mkdir(path, 0o700)
-        return _open(self._factory, path, self._options)
+        self._new = _open(self._factory, path, self._options)
+        return self._new
 
     def put_in_place(self) -> None:
         """
@@ -301,6 +406,9 @@ class Replacement:
         """
         if not self._is_durable:
             return  # a non-durable backend does not survive a restart
+        if self._becomes_db:
+            self._rename_to_db()
+            return
         try:
             _mark(self._directory, Used(self._factory.name, self._place))
         except BaseException as error:
@@ -311,14 +419,32 @@ class Replacement:
                 raise StoreInDoubtError(f"failed to switch stores or to roll back: {error}") from error
             raise
 
+    def _rename_to_db(self) -> None:
+        database, place = (os.path.join(self._directory, name) for name in (DATABASE, self._place))
+        _set_aside_stray(self._directory)
+        with suppress(OSError):  # The link only lets `remove_old` free the old file gradually.
+            os.link(database, os.path.join(place, "old"))
+        os.replace(os.path.join(place, _LMDB_FILE), database)
+        if isinstance(self._new, LMDBBackend):
+            self._new.path = database
+        try:
+            LocalFiles().sync_directory(self._directory)
+            if self._old != Used("lmdb"):
+                _mark(self._directory, Used("lmdb"))
+        except OSError as error:
+            self._is_in_doubt = True
+            raise StoreInDoubtError(f"failed to switch stores: {error}") from error
+
     def remove_old(self) -> None:
         """Remove the files of the old backend, which must be closed."""
+        if self._becomes_db:
+            _remove_all([os.path.join(self._directory, self._place)])
         if not self._is_durable:
             self.discard()  # only an empty directory exists
         elif self._old is not None and self._old.place:
             _remove_all([os.path.join(self._directory, self._old.place)])
         else:
-            _remove_all(_beside(self._directory, self._place))
+            _remove_all(_beside(self._directory, "" if self._becomes_db else self._place))
 
     def discard(self) -> None:
         """Remove the new backend's files, unless a restart might open them."""
@@ -330,15 +456,22 @@ def _open(factory: Any, path: str, options: dict[str, Any]) -> IBackend:
     return IBackend(factory.open(path, **options))
 
 
-def _others(directory: str, place: str) -> list[str]:
-    """Return the paths of all stores except the one in ``place``, ignoring unrelated files."""
-    places = [name for name in sorted(os.listdir(directory)) if _PLACE.fullmatch(name) and name != place]
-    return [os.path.join(directory, name) for name in places] + (_beside(directory, place) if place else [])
+def _others(directory: str, used: Used) -> list[str]:
+    """Return the paths of all stores except the active one, ignoring unrelated files."""
+    owns_backend_files = not used.place and not (used.name == "lmdb" and _db_is_lmdb(directory))
+    return _places(directory, used.place) + ([] if owns_backend_files else _beside(directory, used.place))
+
+
+def _places(directory: str, place: str) -> list[str]:
+    names = [name for name in sorted(os.listdir(directory)) if _PLACE.fullmatch(name) and name != place]
+    return [os.path.join(directory, name) for name in names]
 
 
 def _beside(directory: str, place: str) -> list[str]:
     """Return the backend files directly in ``directory``: named as in ``place``, or listed by a plugin."""
-    names = set(os.listdir(os.path.join(directory, place)))
+    names = set(os.listdir(os.path.join(directory, place))) - {MARK} if place else set()
+    if place and _db_is_lmdb(directory):
+        names.update((DATABASE, f"{DATABASE}-lock"))
     for factory in found(IBackendFactory).values():
         names.update(getattr(factory, "files", ()))
     return [os.path.join(directory, name) for name in sorted(names.intersection(os.listdir(directory)))]

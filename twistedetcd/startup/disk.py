@@ -110,11 +110,6 @@ class Disk:
             log.factory.check_free(files, self._wal_dir)
         else:
             log.check_kind()
-        if files.exists(os.path.join(self._snap_dir, "db")):
-            raise MemberError(
-                f"{self._snap_dir} holds an etcd database: convert it with "
-                f"`twistedetcdutl import {config.data_dir} --data-dir=NEW`"
-            )
         log_parent = os.path.dirname(os.path.abspath(self._wal_dir))
         for path in (self._snap_dir, log_parent):
             make_directory(files, path)
@@ -149,6 +144,12 @@ class Disk:
         """The WAL, open for writing."""
         assert self._wal is not None, "not opened"
         return self._wal
+
+    @property
+    def recovered(self) -> Recovered:
+        """The content of an existing WAL; available until `raft` is called."""
+        assert self._recovered is not None, "the WAL is new, or raft has taken its entries"
+        return self._recovered
 
     def _check_not_staged(self) -> None:
         """Refuse to bootstrap an empty member in place of one that is only partly restored."""

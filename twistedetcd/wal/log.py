@@ -193,6 +193,11 @@ class SegmentedWAL:
         self._begin_writing()
         return self._cut(None).addCallbacks(self._done, self._write_failed)
 
+    def cut_for_snapshot(self) -> Deferred[None]:
+        """Start a segment from which a snapshot at the last entry, yet to be recorded, is replayed alone."""
+        self._last_index -= 1  # The new segment is named after the following index.
+        return self.cut()
+
     def purge(self, keep: int) -> Deferred[int]:
         """Delete released segments until ``keep`` segments remain; stop at one locked by another process."""
         surplus = len(self._released) + len(self._segments) - keep

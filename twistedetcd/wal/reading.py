@@ -131,6 +131,10 @@ class WALReader:
         if entry.type not in _ENTRY_TYPES:
             raise ValueError(f"entry {index} has the unknown type {entry.type}")
         if index <= self._snapshot_index:
+            if self.entries:  # A new leader has overwritten everything after the snapshot.
+                self._replace_from(entry)
+                self._last_index = self._snapshot_index
+                del self._terms[1:]
             return
         if index > self._last_index + 1:
             raise ValueError(f"slice out of range: entry {index} where {self._last_index + 1} is the next")
@@ -216,9 +220,13 @@ def vouched_snapshots(files: IFiles, directory: str) -> set[tuple[int, int]]:
     return {(snapshot.index, snapshot.term) for snapshot in found if snapshot.index <= commit}
 
 
-def verify(files: IFiles, directory: str, snapshot_index: int = 0, snapshot_term: int = 0) -> Recovered:
+def verify(
+    files: IFiles, directory: str, snapshot_index: int = 0, snapshot_term: int = 0, applied_index: int = 0
+) -> Recovered:
     """
     Replay the WAL from a snapshot without locking or modifying it, ignoring a torn tail.
+
+    Entries up to ``applied_index`` may be left out of the result.
 
     Raises:
         WALCorruptError: A previously durable record is unreadable.
@@ -227,6 +235,7 @@ def verify(files: IFiles, directory: str, snapshot_index: int = 0, snapshot_term
     """
     names = segments_from(segments_in(files, directory), snapshot_index, directory)
     reading = WALReader(snapshot_index, snapshot_term)
+    reading.applied_index = applied_index
     for name in names:
         path = os.path.join(directory, str(name))
         file = files.open(path)

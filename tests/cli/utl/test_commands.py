@@ -19,13 +19,19 @@ from twistedetcd.cli.errors import CommandError
 from twistedetcd.cli.printing import human
 from twistedetcd.cli.utl.commands import UTL
 from twistedetcd.cli.utl.main import run
-from twistedetcd.errors import MemberError
 from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.pb.rpc_pb2 import CompactionRequest, LeaseGrantRequest, PutRequest
 from twistedetcd.service import EtcdService
 from twistedetcd.snap import install as install_module
 
 PEER = "http://127.0.0.1:238"
+REPORTS = {
+    "restore": "^(added member .*\n)+restored snapshot .*$",
+    "defrag": "^finished defragmenting directory .*$",
+    "migrate": "^(updated storage version|storage version up-to-date): .*$",
+    "convert": "^converted .*$",
+    "import": "^imported .*$",
+}
 
 
 class UtlCase(ServiceCase):
@@ -56,7 +62,9 @@ class UtlCase(ServiceCase):
     def done(self, *line: str) -> str:
         """The output of a command that succeeds."""
         status, out, err = self.run_line(*line)
-        self.assertEqual((0, ""), (status, err))
+        self.assertEqual(0, status, err)
+        reports = [REPORTS[word] for word in line[:2] if word in REPORTS and not out]
+        self.assertRegex(err, reports[0] if reports else "^$")
         return out.rstrip("\n")
 
     def refused(self, *line: str, status: int = 1) -> str:
@@ -339,9 +347,7 @@ class RecoveringTests(UtlCase):
             )
             for number, name in enumerate(("one", "two", "three"), 1)
         }
-        told = self.done("recover", self.directory, places["two"], places["one"]).splitlines()
-        self.assertTrue(told[0].startswith(f"{self.directory}: member "), told)
-        self.assertEqual(5, len(told))
+        self.assertIn("different clusters", self.refused("recover", "--yes", self.directory, places["one"]))
         told = self.done("recover", places["one"]).splitlines()
         self.assertRegex(told[1], r"without ([0-9a-f]+ \((two|three)\)(, )?){2}\.$")
         self.assertEqual(told, self.done("recover", places["one"]).splitlines())
@@ -349,6 +355,10 @@ class RecoveringTests(UtlCase):
         etcd = yield self.run_member(places["one"], "--name=one")
         self.assertEqual(["one"], [member.name for member in etcd.member.cluster.members])
         yield put(etcd, b"alive")
+        yield etcd.stopService()
+        told = self.done("recover", *places.values()).splitlines()
+        self.assertTrue(told[0].startswith(f"{places['one']}: member "), told)
+        self.assertEqual(5, len(told))
         self.refused("recover", status=128)
 
 
@@ -388,15 +398,3 @@ class TerminalTests(UtlCase):
         with redirect_stderr(err):
             self.assertEqual(0, run(["export", f"{self.saved}.2", f"--data-dir={self.directory}"]))
         self.assertTrue(err.getvalue().endswith(f"[{'#' * 40}] 100%\n"), err.getvalue())
-
-
-class EtcdsDirectoryTests(UtlCase):
-    """A member that is started on the directory of an etcd says how to make one of it."""
-
-    def test_named(self) -> None:
-        """The refusal has the command."""
-        snap = os.path.join(self.directory, "member", "snap")
-        os.rename(self.saved, os.path.join(snap, "db"))
-        etcd = self.build()
-        error = self.assertRaises(MemberError, etcd.startService)
-        self.assertIn(f"twistedetcdutl import {self.directory} --data-dir=NEW", str(error))

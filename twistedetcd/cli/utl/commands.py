@@ -21,8 +21,10 @@ from twistedetcd.cli.utl.recover import recover
 from twistedetcd.cli.utl.restore import Restoration, check_digest, has_digest, restore
 from twistedetcd.cli.utl.status import hash_of, status_of
 from twistedetcd.cli.utl.stores import store_at
+from twistedetcd.cli.utl.to_etcd import convert_to_etcd
 from twistedetcd.config.kinds import BOOL, UINT
 from twistedetcd.errors import MemberError
+from twistedetcd.startup.backend_selection import ETCD
 
 
 class Arguments(NamedTuple):
@@ -61,7 +63,12 @@ def _restore(arguments: Arguments) -> None:
     path, flags = arguments.only_word(), arguments.flags
     if bool(flags["bump-revision"]) != flags["mark-compacted"]:
         raise bad_arguments("--mark-compacted required if --revision-bump > 0")
-    restore(path, _restoration(flags), progress())
+    wanted = _restoration(flags)
+    cluster = restore(path, wanted, progress())
+    for member in cluster.members:
+        urls = ",".join(member.peer_urls)
+        arguments.notice(f"added member {member.id:x} [{urls}] to cluster {cluster.cluster_id:x}")
+    arguments.notice(f"restored snapshot {path} to {wanted.data_dir}")
 
 
 def _restoration(flags: Mapping[str, Any]) -> Restoration:
@@ -89,6 +96,7 @@ def _defragment(arguments: Arguments) -> None:
         defragment(data_dir)
     except MemberError as error:
         raise MemberError(f"Failed to defragment etcd data[{data_dir}] ({error})") from error
+    arguments.notice(f"finished defragmenting directory {data_dir}")
 
 
 def _migrate(arguments: Arguments) -> None:
@@ -101,19 +109,26 @@ def _migrate(arguments: Arguments) -> None:
         raise bad_arguments(f"failed to parse target version: {target}") from None
     if version < tuple(map(int, OLDEST.split("."))):
         raise bad_arguments(f'target version "{target}" not supported. Minimal "{OLDEST}"')
-    migrate(arguments.flags["data-dir"], target, arguments.flags["force"])
+    changed = migrate(arguments.flags["data-dir"], target, arguments.flags["force"])
+    arguments.notice(f"{'updated storage version' if changed else 'storage version up-to-date'}: {target}")
 
 
 def _convert(arguments: Arguments) -> None:
     flags = arguments.flags
-    convert(flags["data-dir"], flags["from"], flags["to"])
+    data_dir, target = flags["data-dir"], flags["to"]
+    if target == ETCD:
+        target = f"{ETCD} {convert_to_etcd(data_dir, flags['wal-dir'], flags['from'], progress())}".strip()
+    else:
+        convert(data_dir, flags["from"], target)
+    arguments.notice(f"converted {data_dir} to {target}")
 
 
 def _import(arguments: Arguments) -> str:
     flags = arguments.flags
     if not flags["from"]:
-        source = arguments.only_word()
-        import_member(source, flags["data-dir"] or f"{flags['name']}.etcd", flags["backend"], progress())
+        source, data_dir = arguments.only_word(), _restoration(flags).data_dir
+        import_member(source, data_dir, flags["backend"], progress(), flags["from-wal-dir"], flags["wal-dir"])
+        arguments.notice(f"imported {source} to {data_dir}")
         return ""
     if arguments.words:
         raise bad_arguments("import takes a data directory or --from, not both")
@@ -157,7 +172,7 @@ _SWITCH, _UINT = Kind(BOOL.parse, is_switch=True), Kind(UINT.parse)
 _PEER_URL = "http://localhost:2380"
 _DATA_DIR = Flag("data-dir", TEXT, "", "Data directory of a stopped member (required)")
 _TARGET = Flag("target-version", TEXT, "", "Storage version to set, such as 3.5 (required)")
-_TO = Flag("to", TEXT, "", "New backend, in the syntax of the server's --backend (required)")
+_TO = Flag("to", TEXT, "", "New backend, in the syntax of the server's --backend, or etcd (required)")
 REQUIRED = (_DATA_DIR, _TARGET, _TO)
 FORMATTED = ("snapshot status", "hashkv")
 """The commands that support ``--write-out``."""
@@ -221,9 +236,14 @@ COMMANDS = (
     Command(
         "convert",
         "",
-        "Convert a database to another backend",
+        "Convert a database to another backend, or back to etcd's format",
         _convert,
-        (_DATA_DIR, _TO, Flag("from", TEXT, "", "Fail unless this is the current backend")),
+        (
+            _DATA_DIR,
+            _TO,
+            Flag("from", TEXT, "", "Fail unless this is the current backend"),
+            Flag("wal-dir", TEXT, "", "Separate WAL directory of the member, for --to=etcd"),
+        ),
         example="convert --data-dir=m1.etcd --to=berkeleydb",
     ),
     Command(
@@ -234,6 +254,7 @@ COMMANDS = (
         (
             *_NEW_MEMBER,
             Flag("from", TEXT, "", "Client URL of a running etcd; the cluster and TLS flags need this"),
+            Flag("from-wal-dir", TEXT, "", "Separate WAL directory of a stopped etcd"),
             Flag("yes", _SWITCH, "false", "Cut over once caught up, without waiting for Enter"),
             Flag("user", TEXT, "", "NAME:PASSWORD of a user with the root role"),
             Flag("cacert", TEXT, "", "PEM file of the CAs trusted for the source's certificate"),

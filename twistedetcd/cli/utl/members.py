@@ -1,25 +1,30 @@
-"""Writes the backend, WAL and snapshot of a new member."""
+"""Writes the backend, WAL and snapshot of a new member, or opens those of a stopped one."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred, execute
 from twisted.python.failure import Failure
 
+from twistedetcd.backends.lmdb import is_lmdb
 from twistedetcd.cli.progress import Progress
 from twistedetcd.cli.utl.staging import staged
-from twistedetcd.errors import MemberError
+from twistedetcd.cli.utl.status import status_of
+from twistedetcd.cli.utl.stores import store_at
+from twistedetcd.config import parse
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import IBackend
 from twistedetcd.raft.types import Entry, HardState, Snapshot
-from twistedetcd.snap.bbolt.reading import ImageFile
+from twistedetcd.server.storage.defragmentation import slices_of
 from twistedetcd.snap.files import SnapshotFiles
-from twistedetcd.snap.install import install
 from twistedetcd.startup.backend_selection import open_backend
+from twistedetcd.startup.disk import Disk
+from twistedetcd.startup.etcd_data import check_durable, check_names, copy_image, image_at
 from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import LogOptions
 from twistedetcd.wire import Metadata, encode_metadata
@@ -42,16 +47,23 @@ class NewMember:
         os.makedirs(self.snap_directory, mode=0o700)
         os.makedirs(os.path.dirname(wal_directory), mode=0o700, exist_ok=True)
 
-    def fill(self, spec: str, image: ImageFile, progress: Progress) -> IBackend:
-        """Create the backend that ``spec`` names and copy a snapshot into it.  The caller closes it."""
-        backend = open_backend(spec, self.snap_directory)
-        check_keeps(backend, spec)
-        try:
-            for _ in install(backend, image):
-                progress(min(0.99, backend.size_bytes() / image.size_bytes))
-        except BaseException:
-            backend.close()
-            raise
+    def fill(self, spec: str, path: str, progress: Progress) -> IBackend:
+        """Create the backend that ``spec`` names from a bbolt or LMDB file.  The caller closes it."""
+        if not is_lmdb(path):
+            check_names(path)
+            with image_at(path) as image:
+                return copy_image(image, spec, self.snap_directory, progress)
+        with store_at(path) as found, closing(found.backend.read()) as view:
+            status_of(found)  # decodes every record
+            backend = open_backend(spec, self.snap_directory)
+            check_durable(backend, spec)
+            try:
+                for batch in slices_of(view):
+                    backend.write(batch)
+                    progress(min(0.99, backend.size_bytes() / found.size_bytes))
+            except BaseException:
+                backend.close()
+                raise
         return backend
 
     def write_log(
@@ -74,20 +86,30 @@ class NewMember:
         )
         try:
             covered = [entry for entry in entries if entry.index <= snapshot.index]
-            _wait(wal.save(state, covered))
+            check_result(wal.save(state, covered))
             if snapshot.index:
                 SnapshotFiles(self._files, self.snap_directory).save(snapshot)
-                _wait(wal.save_snapshot(snapshot.index, snapshot.term, snapshot.conf_state, state))
-            _wait(wal.save(state, entries[len(covered) :]))
+                check_result(wal.save_snapshot(snapshot.index, snapshot.term, snapshot.conf_state, state))
+            check_result(wal.save(state, entries[len(covered) :]))
         finally:
             wal.close()
 
 
-def check_keeps(backend: IBackend, spec: str) -> None:
-    """Close the backend and raise `MemberError` if it is not durable."""
-    if not backend.durable:
-        backend.close()
-        raise MemberError(f"the backend {spec} is not durable: the data would be lost")
+@contextmanager
+def open_member(backend: str, flags: Sequence[str]) -> Iterator[Disk]:
+    """Lock and recover a data directory as a server with these flags would, but with synchronous I/O."""
+    closers: list[Callable[[], object]] = []
+    try:
+        yield Disk(
+            parse(flags, {}, open),
+            LocalFiles(),
+            partial(open_backend, backend),
+            lambda directory: LogOptions(run_in_worker=execute),
+            closers,
+        )
+    finally:
+        while closers:
+            closers.pop()()
 
 
 @contextmanager
@@ -103,7 +125,7 @@ def new_member(data_dir: str, wal_dir: str = "") -> Iterator[NewMember]:
         yield NewMember(*directories)
 
 
-def _wait(done: Deferred[None]) -> None:
+def check_result(done: Deferred[None]) -> None:
     """Raise the failure, if any, of a Deferred that has already fired."""
     results: list[Any] = []
     done.addBoth(results.append)

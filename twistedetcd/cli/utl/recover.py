@@ -3,24 +3,18 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import closing
-from functools import partial
 from typing import NamedTuple, cast
 
-from twisted.internet.defer import execute
-
 from twistedetcd.cli.utl.logs import read_log
+from twistedetcd.cli.utl.members import open_member
 from twistedetcd.cli.utl.stores import own_store
 from twistedetcd.cluster.members import Cluster, Member
-from twistedetcd.config import parse
 from twistedetcd.errors import MemberError
-from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import IOverlay
 from twistedetcd.server.bootstrap import read_mark
-from twistedetcd.startup.backend_selection import open_backend, read_backend
-from twistedetcd.startup.disk import Disk
-from twistedetcd.wal.opening import LogOptions
+from twistedetcd.startup.backend_selection import read_backend
 from twistedetcd.wire import decode_metadata
 
 
@@ -33,6 +27,7 @@ class Survivor(NamedTuple):
     directory: str
     member: Member
     others: tuple[Member, ...]
+    cluster_id: int
 
 
 def look_at(data_dir: str) -> Survivor:
@@ -48,7 +43,7 @@ def look_at(data_dir: str) -> Survivor:
         cluster = Cluster(cast(IOverlay, view))  # only read
         cluster.restore()
     recovered = read_log(os.path.join(data_dir, "member", "wal"), 0)
-    number = decode_metadata(recovered.metadata).node_id
+    number, cluster_id = decode_metadata(recovered.metadata)
     member = cluster.member(number)
     if member is None:
         raise MemberError(f"{data_dir} belongs to member {number:x}, which is not in its own member list")
@@ -57,7 +52,7 @@ def look_at(data_dir: str) -> Survivor:
     else:
         last = applied
     others = tuple(one for one in cluster.members if one.id != number)
-    return Survivor(term, last, applied, data_dir, member, others)
+    return Survivor(term, last, applied, data_dir, member, others, cluster_id)
 
 
 def recover(data_dirs: Sequence[str], is_meant: bool) -> list[str]:
@@ -72,9 +67,12 @@ def recover(data_dirs: Sequence[str], is_meant: bool) -> list[str]:
         The lines of a report with each member's state and the next steps.
 
     Raises:
-        MemberError: A data directory cannot be read.
+        MemberError: A data directory cannot be read, or the directories belong to different clusters.
     """
     survivors = sorted(map(look_at, data_dirs), reverse=True)
+    if len({one.cluster_id for one in survivors}) > 1:
+        owners = ", ".join(f"{one.directory} to {one.cluster_id:x}" for one in survivors)
+        raise MemberError(f"the data directories belong to different clusters: {owners}")
     lines = [
         f"{one.directory}: member {one.member.id:x} ({one.member.name}), log to entry {one.last_index} of "
         f"term {one.last_term}, {one.applied} applied"
@@ -106,15 +104,5 @@ def _force(survivor: Survivor) -> None:
         f"--initial-cluster={','.join(f'{survivor.member.name}={url}' for url in survivor.member.peer_urls)}",
         "--force-new-cluster",
     ]
-    closers: list[Callable[[], object]] = []
-    try:
-        Disk(
-            parse(flags, {}, open),
-            LocalFiles(),
-            partial(open_backend, used.name),
-            lambda directory: LogOptions(run_in_worker=execute),
-            closers,
-        )
-    finally:
-        while closers:
-            closers.pop()()
+    with open_member(used.name, flags):
+        pass

@@ -9,7 +9,7 @@ from hashlib import sha256
 
 from twistedetcd.cli.progress import Progress
 from twistedetcd.cli.utl.members import NewMember, new_member
-from twistedetcd.cli.utl.stores import DIGEST_BYTES, check_there, image_at
+from twistedetcd.cli.utl.stores import DIGEST_BYTES, check_there, store_at
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.config import parse
 from twistedetcd.errors import MemberError
@@ -69,9 +69,9 @@ def restore(
     wanted: Restoration,
     progress: Progress,
     then: Callable[[IBackend], None] = lambda backend: None,
-) -> None:
+) -> JoinInfo:
     """
-    Create a data directory from a snapshot.
+    Create a data directory from a snapshot or a copy of ``member/snap/db``; return the new membership.
 
     Args:
         path: The snapshot file.
@@ -83,10 +83,11 @@ def restore(
         MemberError: The snapshot is unusable, the settings conflict, or the directory is not empty.
         OSError: Disk I/O failed.
     """
-    _membership(wanted)  # Bad flags are reported before any file is touched.
+    membership = _membership(wanted)  # Bad flags are reported before any file is touched.
     check_there(path)
     with new_member(wanted.data_dir, wanted.wal_dir) as member:
         restore_into(member, path, wanted, progress, then)
+    return membership
 
 
 def _membership(wanted: Restoration) -> JoinInfo:
@@ -103,8 +104,7 @@ def restore_into(
     membership = _membership(wanted)
     if not wanted.skip_hash_check:
         check_digest(path)
-    with image_at(path) as image:
-        backend = member.fill(wanted.backend, image, progress)
+    backend = member.fill(wanted.backend, path, progress)
     try:
         then(backend)
         entries = _bootstrap_entries(membership)
@@ -141,7 +141,7 @@ def check_digest(path: str) -> None:
     """
     size = os.path.getsize(path)
     if not has_digest(path):
-        with image_at(path):  # raises a more specific error for a corrupt file
+        with store_at(path):  # raises a more specific error for a corrupt file
             raise MemberError("snapshot missing hash but --skip-hash-check=false")
     digest = sha256()
     with open(path, "rb") as file:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from twistedetcd.cli.utl.stores import Found
+from twistedetcd.cli.utl.stores import Found, ImageBackend
 from twistedetcd.errors import BackendError
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.hash import KeyValueHash
@@ -14,6 +15,7 @@ from twistedetcd.mvcc.pending import Pending
 from twistedetcd.mvcc.store import Store
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.schema import KEY, META, STORAGE_VERSION
+from twistedetcd.snap.stores import required_by_etcd
 from twistedetcd.util.checksum import crc32c
 from twistedetcd.util.work import finish
 
@@ -41,9 +43,11 @@ def status_of(found: Found) -> Status:
     alive: set[bytes] = set()
     try:
         version = (view.get(META, STORAGE_VERSION) or b"").decode()
+        # A store is hashed as its snapshot would be.  The added key is the last of its bucket.
+        added = {} if isinstance(found.backend, ImageBackend) else required_by_etcd(view)
         for bucket in found.buckets:
             crc = crc32c(bucket, crc)
-            for key, value in view.range(bucket, b"", None):
+            for key, value in chain(view.range(bucket, b"", None), added.get(bucket, {}).items()):
                 crc = crc32c(value, crc32c(key, crc))
                 if bucket == KEY:
                     revision = revisions.main_of(key)

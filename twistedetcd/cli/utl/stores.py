@@ -9,12 +9,14 @@ from typing import NamedTuple
 
 from zope.interface import implementer
 
+from twistedetcd.backends.lmdb import LMDBBackend, is_lmdb
 from twistedetcd.errors import BackendError, MemberError
-from twistedetcd.files.local import ReadOnlyFiles, naming
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction
 from twistedetcd.schema import IMAGE_BUCKETS
 from twistedetcd.snap.bbolt.reading import ImageFile
+from twistedetcd.snap.install import installing
 from twistedetcd.startup.backend_selection import Used, engine_of, read_backend
+from twistedetcd.startup.etcd_data import image_at
 
 DIGEST_BYTES = 32
 """The size of the SHA-256 appended to a snapshot, whose length is otherwise a multiple of 512."""
@@ -108,13 +110,20 @@ def own_store(data_dir: str, advice: str = "import it first") -> tuple[str, Used
     return directory, used
 
 
+def _found(backend: IBackend, path: str) -> Found:
+    with closing(backend.read()) as view:
+        if installing(view) is not None:
+            raise MemberError(f"{path} holds a partly installed snapshot: start and stop its member first")
+        return Found(backend, sorted({*IMAGE_BUCKETS, *view.buckets()}), backend.size_bytes())
+
+
 @contextmanager
 def store_at(path: str) -> Iterator[Found]:
     """
     Open the database at a path for reading.
 
     Args:
-        path: A bbolt file, a data directory, or its ``member/snap/db``, even if only etcd has such a file.
+        path: A bbolt or LMDB file, a data directory, or its ``member/snap/db``, even if that is missing.
 
     Raises:
         MemberError: The database is missing, unreadable or in use.
@@ -125,29 +134,16 @@ def store_at(path: str) -> Iterator[Found]:
     )
     if not os.path.isfile(path) and (used := engine_of(directory)) is not None:
         with read_backend(directory, used) as backend:
-            view = backend.read()
-            buckets = sorted({*IMAGE_BUCKETS, *view.buckets()})
-            view.close()
-            yield Found(backend, buckets, backend.size_bytes())
+            yield _found(backend, path)
         return
     check_there(path)
+    if is_lmdb(path):
+        parent, name = os.path.split(path)
+        with closing(LMDBBackend(parent, read_only=True, file_name=name)) as copy:
+            yield _found(copy, path)
+        return
     with image_at(path) as image:
         try:
             yield Found(ImageBackend(image), image.buckets, image.size_bytes)
         except BackendError as error:
             raise BackendError(f"{path}: {error}") from error
-
-
-@contextmanager
-def image_at(path: str) -> Iterator[ImageFile]:
-    """
-    Open a database file in etcd's bbolt format.
-
-    Raises:
-        SnapshotImageError: The file is not a valid database.
-        OSError: Disk I/O failed.
-    """
-    with closing(ReadOnlyFiles().open(path)) as file:
-        with naming(path):
-            image = ImageFile(file)
-        yield image

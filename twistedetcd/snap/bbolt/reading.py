@@ -13,11 +13,15 @@ from twistedetcd.snap.bbolt.trees import Trees
 
 PAGE_SIZES: Final = tuple(512 << shift for shift in range(8))  # bbolt uses the system page size
 BUCKETS_MAX: Final = 64
+_BBOLT_KEY_BYTES_MAX: Final = 32768
 
 
 class ImageFile:
     """
     A reader for a bbolt file, which must not change while open.  Trailing data, such as a digest, is ignored.
+
+    Args:
+        lenient: Accept missing buckets, and keys that are too long for a backend.
 
     Attributes:
         size_bytes: The size of the database, excluding trailing data.
@@ -28,24 +32,24 @@ class ImageFile:
         SnapshotImageError: The file is truncated, has invalid metadata, or lacks one of etcd's buckets.
     """
 
-    def __init__(self, file: IFile) -> None:
+    def __init__(self, file: IFile, lenient: bool = False) -> None:
         self._file = file
         meta = self._newest_meta()
         self.page_bytes = meta.page_bytes
         self.size_bytes = meta.pages * meta.page_bytes
         if self.size_bytes > file.size():
             raise self._invalid(f"is cut short: {file.size()} of {self.size_bytes} bytes are present")
-        self._trees = Trees(file, meta)
+        self._trees = Trees(file, meta, _BBOLT_KEY_BYTES_MAX) if lenient else Trees(file, meta)
         self._buckets: dict[bytes, bytes] = {}
         for name, value in self._trees.pairs(meta.root, BUCKET_FLAG):
             if len(self._buckets) == BUCKETS_MAX:
                 raise self._invalid(f"has more than {BUCKETS_MAX} buckets")
             self._buckets[name] = value
         for name in IMAGE_BUCKETS:
-            if name not in self._buckets:
+            if name not in self._buckets and not lenient:
                 raise self._invalid(f"lacks the bucket {name.decode()}")
         self.buckets = list(self._buckets)
-        self.consistent_index = self._consistent_index()
+        self.consistent_index = self._consistent_index() if META in self._buckets else 0
 
     def pairs(self, bucket: bytes) -> Iterator[Pair]:
         """Stream a bucket's pairs in key order; raise `SnapshotImageError` on reaching corruption."""

@@ -64,7 +64,8 @@ class Trees:
     Memory use is bounded by `DEPTH_MAX` branches plus `LEAF_BYTES_WHOLE_MAX` or the largest value.
     """
 
-    def __init__(self, file: IFile, meta: Meta) -> None:
+    def __init__(self, file: IFile, meta: Meta, key_bytes_max: int = KEY_BYTES_MAX) -> None:
+        self._key_bytes_max = key_bytes_max
         self._file = file
         self._page_bytes = meta.page_bytes
         self._pages = meta.pages
@@ -164,8 +165,8 @@ class Trees:
         if start + sum(sizes) > page.size_bytes:
             raise self.damaged(page.where, f"its elements need more than its {page.size_bytes} bytes")
         for size in (min(key_sizes, default=1), max(key_sizes, default=1)):
-            if not 1 <= size <= KEY_BYTES_MAX:
-                raise self.damaged(page.where, f"a key has {size} bytes, not 1 to {KEY_BYTES_MAX}")
+            if not 1 <= size <= self._key_bytes_max:
+                raise self.damaged(page.where, f"a key has {size} bytes, not 1 to {self._key_bytes_max}")
         if page.elements:
             first = page.content[start : start + key_sizes[0]]
             if first < bounds.low:

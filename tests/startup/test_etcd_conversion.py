@@ -1,0 +1,371 @@
+"""Conversion of a data directory from etcd's format and back, and the store file ``member/snap/db``."""
+
+import contextlib
+import errno
+import fcntl
+import os
+import shutil
+import struct
+import sys
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from itertools import count
+from pathlib import Path
+from unittest import mock, skipIf
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twistedetcd.apply.request import Encoder
+from twistedetcd.backends import berkeleydb
+from twistedetcd.backends.lmdb import LMDBBackend, is_lmdb
+from twistedetcd.backends.memory import MemoryBackend
+from twistedetcd.cli.utl import members
+from twistedetcd.cli.utl.convert import convert, import_member, write_image
+from twistedetcd.cli.utl.restore import Restoration, restore
+from twistedetcd.cli.utl.to_etcd import convert_to_etcd
+from twistedetcd.cluster.legacytree import encode_membership
+from twistedetcd.cluster.member import Member
+from twistedetcd.config import parse
+from twistedetcd.errors import MemberError
+from twistedetcd.files.local import LocalFiles
+from twistedetcd.mvcc.revision import record_key
+from twistedetcd.pb.kv_pb2 import KeyValue
+from twistedetcd.pb.rpc_pb2 import AuthRoleAddRequest
+from twistedetcd.raft.changebytes import encode_change
+from twistedetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, HardState, Snapshot
+from twistedetcd.schema import (
+    AUTH,
+    AUTH_REVISION,
+    AUTH_ROLES,
+    AUTH_USERS,
+    CONSISTENT_INDEX,
+    KEY,
+    MEMBERS,
+    META,
+)
+from twistedetcd.startup.backend_selection import Replacement, defragmented, open_backend, remove_others
+from twistedetcd.startup.disk import in_use
+from twistedetcd.startup.etcd_conversion import convert_from_etcd
+from twistedetcd.startup.etcd_data import image_at, read_etcd
+from twistedetcd.util.varint import varint
+from twistedetcd.wal.opening import LogOptions
+from twistedetcd.wal.reading import verify
+from twistedetcd.wire import Metadata
+
+PEERS = [Member(number, (f"http://m{number}:2380",), name=f"m{number}") for number in (1, 2, 3)]
+SNAPSHOT = Snapshot(5, 1, ConfState((1, 2, 3)), encode_membership(PEERS, (), "3.5.0"))
+KIND, REMOVAL = encode_change(ConfChange(0, ConfChangeType.REMOVE_NODE, 3))
+ENTRIES = [Entry(2, 6, REMOVAL, KIND), Entry(2, 7, b"")]
+STATE = HardState(3, 2, 7)
+RECORD = KeyValue(key=b"k", value=b"v", create_revision=2, mod_revision=2, version=1).SerializeToString()
+BACKENDS = ["lmdb", "berkeleydb"] if berkeleydb.db else ["lmdb"]
+STEPS = [
+    *((os, name) for name in ("mkdir", "replace", "remove", "rmdir", "fsync", "pwrite")),
+    (LMDBBackend, "write"),
+    (berkeleydb.BerkeleyDBBackend, "write"),
+]
+
+
+def ignore(done):
+    """Discard a progress report."""
+
+
+@contextmanager
+def before_each_step(hook):
+    """Call ``hook`` before each operation that changes the disk, except for those of the hook itself."""
+    active = []
+
+    def wrapped(real):
+        def step(*args, **kwargs):
+            if not active:
+                active.append(True)
+                try:
+                    hook()
+                finally:
+                    active.clear()
+            return real(*args, **kwargs)
+
+        return step
+
+    with ExitStack() as stack:
+        for owner, name in STEPS:
+            stack.enter_context(mock.patch.object(owner, name, wrapped(getattr(owner, name))))
+        yield
+
+
+class ConversionCase(SynchronousTestCase):
+    """An etcd 3.5 member whose bucket still lists a removed member, and a promoted one as a learner."""
+
+    def setUp(self):
+        self.patch(members, "LogOptions", partial(LogOptions, segment_bytes=4096))
+        self.patch(os, "fsync", lambda descriptor: None)
+        self.root = Path(self.mktemp())
+        self.addCleanup(shutil.rmtree, self.root)
+        self.data = self.root / "data"
+        self.snap, self.wal = self.data / "member/snap", self.data / "member/wal"
+        self.db = self.snap / "db"
+        self.create()
+
+    def create(self, entries=ENTRIES):
+        shutil.rmtree(self.data, ignore_errors=True)
+        with members.new_member(str(self.data)) as member:
+            member.write_log(Metadata(1, 9), STATE, SNAPSHOT, entries)
+        self.write_database(self.db, 7)
+
+    def write_database(self, path, index, extra=()):
+        backend = MemoryBackend()
+        stale = {b"%x" % one.id: one._replace(is_learner=one.id == 2).to_json() for one in PEERS}
+        meta = {CONSISTENT_INDEX: index.to_bytes(8, "big")}
+        backend.write({META: meta, MEMBERS: stale, KEY: {record_key(2, 0): RECORD}, **dict(extra)})
+        write_image(backend.read(), str(path), ignore, with_digest=False)
+
+    def convert(self, backend="lmdb", *flags):
+        convert_from_etcd(parse([f"--data-dir={self.data}", f"--backend={backend}", *flags], {}, open))
+
+    def go_back(self):
+        convert_to_etcd(str(self.data), "", "", ignore)
+
+    def start(self, backend="lmdb", position=(7, 2), voters=(1, 2)):
+        """Open the directory as the server does, and check all of its state."""
+        self.convert(backend)
+        with members.open_member(backend, [f"--data-dir={self.data}"]) as disk:
+            remove_others(str(self.snap))
+            self.assertEqual(((1, 9), STATE), (disk.identity, disk.recovered.hard_state))
+            self.assertEqual(position, (disk.mark.index, disk.mark.term))
+            self.assertEqual(ConfState(voters), disk.mark.conf_state)
+            self.assertEqual(PEERS[: len(voters)], disk.cluster.members)
+            self.assertEqual(RECORD, disk.pending.get(KEY, record_key(2, 0)))
+        self.assertEqual(backend == "lmdb", is_lmdb(str(self.db)))
+
+    def content(self):
+        return {path: path.is_file() and path.read_bytes() for path in self.root.rglob("*")}
+
+    def refused(self, reason, action=None):
+        """Check that an action fails without changing any file, and return the error."""
+        before = self.content()
+        error = self.assertRaises(MemberError, action or self.convert)
+        self.assertIn(reason, str(error))
+        self.assertEqual(before, self.content())
+        return error
+
+    def restore(self, path):
+        url = "http://localhost:2380"
+        wanted = Restoration(
+            data_dir=str(self.root / "new"),
+            wal_dir="",
+            name="m",
+            initial_cluster=f"m={url}",
+            initial_cluster_token="t",
+            initial_advertise_peer_urls=url,
+            backend="lmdb",
+            skip_hash_check=True,
+            bump_revision=0,
+        )
+        restore(str(path), wanted, ignore)
+
+    def import_member(self, wal=""):
+        import_member(str(self.data), str(self.root / "new"), "lmdb", ignore, str(wal))
+
+
+class FromEtcdTests(ConversionCase):
+    """The first start on etcd's directory."""
+
+    def test_preserved(self):
+        """The WAL and the original are unchanged, and peer certificates are checked as strictly as before."""
+        before = self.content()
+        before[self.snap / "db.etcd-1"] = before.pop(self.db)
+        self.convert()
+        self.assertLessEqual(before.items(), self.content().items())
+        self.assertTrue((self.data / "member/peer-addresses-checked").exists())
+        self.start()
+
+    def test_pending_snapshot(self):
+        """A received snapshot replaces an older database, even if its own consistent index lags."""
+        self.write_database(self.db, 2, {KEY: {}})
+        self.refused(".snap.db is missing")
+        self.write_database(self.snap / f"{5:016x}.snap.db", 4)
+        self.start(position=(5, 1), voters=(1, 2, 3))
+
+    def test_import(self):
+        """An import reads a separate WAL directory, and keeps the bytes of v2 requests."""
+        entries = [*ENTRIES, Entry(2, 8, b"\x08\x01\x12\x03PUT\x1a\x0a/0/version\x22\x053.5.0")]
+        self.create(entries)
+        self.import_member(self.wal.rename(self.root / "wal"))
+        self.assertEqual(entries, verify(LocalFiles(), str(self.root / "new/member/wal"), 5, 1).entries)
+
+    def test_without_wal(self):
+        """A database without a WAL is refused, unless it was never used."""
+        shutil.rmtree(self.wal)
+        self.refused("check --wal-dir")
+        self.write_database(self.db, 0)
+        self.convert()
+        self.assertFalse(self.db.exists())
+
+    def test_unsuitable_target(self):
+        """A lack of space, a backend that is not durable and a copy with another hash are refused."""
+        with mock.patch("shutil.disk_usage", return_value=mock.Mock(free=1000)):
+            self.refused("not enough free space")
+        self.refused("not durable", partial(self.convert, "memory"))
+        with mock.patch.object(LMDBBackend, "write"):
+            self.refused("the copy is damaged")
+
+    def test_stored_names(self):
+        """A conversion, an import and a restore name the user or role that cannot be stored."""
+        for bucket, name, reason in (
+            (AUTH_USERS, b"u" * 501, "user 'uuu"),
+            (AUTH_ROLES, b"\xff", r"role '\xff'"),
+        ):
+            self.write_database(self.db, 7, {bucket: {name: b""}})
+            for action in (self.convert, self.import_member, partial(self.restore, self.db)):
+                self.refused(reason, action)
+
+    def test_unusable_entries(self):
+        """An entry that only etcd can apply is refused, unless etcd has applied it."""
+        nested = b""
+        for tag in (b"\x22", b"\x12") * 60:
+            nested = tag + varint(len(nested)) + nested
+        for kind, raw, reason in (
+            ("auth_role_add", AuthRoleAddRequest(name="r" * 501).SerializeToString(), "name 'rrr"),
+            ("auth_role_add", b"\x0a\x01\xff", "UTF-8"),
+            ("txn", nested, "nested"),
+        ):
+            self.create([*ENTRIES, Entry(2, 8, Encoder(1 << 47).encode(kind, raw))])
+            self.refused(reason)
+            self.refused("entry 8", self.import_member)
+            self.write_database(self.db, 8)
+            self.start(position=(8, 2))
+
+    @skipIf(sys.platform != "linux", "needs open file description locks")
+    def test_locks(self):
+        """Either of etcd's locks makes the member wait, and a member holds both."""
+        locks = {
+            self.db: lambda file: fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB),
+            max(self.wal.glob("*.wal")): lambda file: fcntl.fcntl(
+                file, 37, struct.pack("h62x", fcntl.F_WRLCK)
+            ),
+        }
+        for path, lock in locks.items():
+            with path.open("r+b") as file:
+                lock(file)
+                self.assertTrue(in_use(self.refused("in use")))
+        self.convert()
+        with members.open_member("lmdb", [f"--data-dir={self.data}"]):
+            for path, lock in locks.items():
+                with path.open("r+b") as file:
+                    self.assertRaises(BlockingIOError, lock, file)
+
+
+class StoreFileTests(ConversionCase):
+    """The file ``member/snap/db`` of a converted directory."""
+
+    def test_beside_own_store(self):
+        """A bbolt file beside a store is renamed and not converted, and an earlier layout is kept."""
+        self.start()
+        self.db.rename(self.snap / "db.lmdb")
+        self.write_database(self.db, 7, {KEY: {}})
+        self.convert()
+        with members.open_member("lmdb", [f"--data-dir={self.data}"]) as disk:
+            remove_others(str(self.snap))
+            self.assertEqual(2, disk.store.revision)
+        self.assertEqual((False, True), (self.db.exists(), (self.snap / "db.etcd-2").exists()))
+        self.go_back()
+        self.start()
+
+    def test_copy(self):
+        """After defragmentations the file is still the locked store, and a copy of it can be restored."""
+        self.start()
+        backend = open_backend("lmdb", str(self.snap))
+        for _ in range(2):
+            backend = defragmented(backend, Replacement("lmdb", str(self.snap)))
+        with closing(backend):
+            backend.write({META: {b"later": b"1"}})
+            self.refused("in use", partial(self.restore, self.db))
+        copy = self.root / "copy"
+        copy.write_bytes(self.db.read_bytes()[:-4096])
+        self.refused("shorter", partial(self.restore, copy))
+        self.restore(shutil.copy(self.db, copy))
+        with members.open_member("lmdb", [f"--data-dir={self.root / 'new'}"]) as disk:
+            self.assertEqual((2, b"1"), (disk.store.revision, disk.pending.get(META, b"later")))
+
+    @skipIf(not berkeleydb.db, "needs Berkeley DB")
+    def test_other_backend(self):
+        """The file exists exactly while the backend is LMDB."""
+        self.start()
+        for backend in ("berkeleydb", "lmdb"):
+            convert(str(self.data), "", backend)
+            self.assertEqual(backend == "lmdb", self.db.exists())
+            self.start(backend)
+
+
+class ToEtcdTests(ConversionCase):
+    """``convert --to=etcd``."""
+
+    def test_entries(self):
+        """An entry that would make etcd panic is refused if unapplied, and otherwise hidden by a snapshot."""
+        for kind, raw in (("appliers_set", b""), ("put", b"\x0a\x01k\x10\x01")):
+            entries = [*ENTRIES, Entry(2, 8, Encoder(1 << 48).encode(kind, raw))]
+            self.create(entries)
+            self.start()
+            self.assertIn("entry 8", str(self.assertRaises(MemberError, self.go_back)))
+            self.create(entries)
+            self.write_database(self.db, 8)
+            self.convert()
+            self.go_back()
+            data = read_etcd(str(self.snap), str(self.wal), keep_applied=True)
+            self.assertEqual((8, [], (3, 2, 8)), (data.snapshot.index, data.log.entries, data.log.hard_state))
+            with image_at(str(self.db)) as image:
+                self.assertIn(AUTH_REVISION, dict(image.pairs(AUTH)))
+
+    def test_overwritten_entries(self):
+        """Entries that a new leader overwrote stay gone when replay starts after their replacements."""
+        self.create([*(Entry(1, index, b"") for index in range(6, 10)), *ENTRIES])
+        self.start()
+        with mock.patch("twistedetcd.wal.reading.WALReader.finish", lambda reader, _: reader.entries):
+            self.assertEqual([], verify(LocalFiles(), str(self.wal), 7, 2))
+        self.go_back()
+        min(self.wal.glob("*.wal")).unlink()  # etcd must not need the segment that has them
+        self.start()
+
+
+class InterruptionTests(ConversionCase):
+    """Whichever step is interrupted, the next start succeeds with all data."""
+
+    def interrupt(self, action, backend):
+        """Start after a crash before each step of ``action``, and after a full disk from that step on."""
+        original = self.db.read_bytes() if action != self.go_back else (self.snap / "db.etcd-1").read_bytes()
+        initial = shutil.copytree(self.data, self.root / "initial")
+        crashed = self.root / "crashed"
+        for failing in count():
+            steps = count()
+
+            def fail(steps=steps, failing=failing):
+                if (step := next(steps)) == failing:
+                    shutil.copytree(self.data, crashed)  # A crash runs no cleanup.
+                if step >= failing:
+                    raise OSError(errno.ENOSPC, "No space left on device")
+
+            with before_each_step(fail), contextlib.suppress(OSError, MemberError):
+                action()
+            if not crashed.exists():
+                break
+            for following in (crashed, initial):
+                self.start(backend)
+                self.assertEqual(original, (self.snap / "db.etcd-1").read_bytes())
+                shutil.rmtree(self.data)
+                shutil.copytree(following, self.data)
+            shutil.rmtree(crashed)
+        self.assertGreater(failing, 15)
+        shutil.rmtree(initial)
+
+    def test_from_etcd(self):
+        """This holds for the conversion at startup."""
+        for backend in BACKENDS:
+            self.create()
+            self.interrupt(partial(self.convert, backend), backend)
+
+    def test_to_etcd(self):
+        """This holds for the conversion back."""
+        for backend in BACKENDS:
+            self.create()
+            self.start(backend)
+            self.interrupt(self.go_back, backend)

@@ -1,0 +1,254 @@
+"""Reads and checks the database and WAL of a stopped Go etcd, and copies the database into a backend."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from typing import NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from twistedetcd.apply.request import PARSER_LIMITS, check_limits, decode
+from twistedetcd.auth.store import NAME_BYTES_MAX, check_name
+from twistedetcd.backends.lmdb import DATABASE
+from twistedetcd.cluster.legacytree import decode_membership
+from twistedetcd.cluster.member import Member
+from twistedetcd.cluster.roster import Roster
+from twistedetcd.cluster.version import Version, check_not_older
+from twistedetcd.config import ETCD_VERSION
+from twistedetcd.errors import MemberError, NameTooLongError, WALSnapshotError
+from twistedetcd.files.local import ReadOnlyFiles, naming
+from twistedetcd.interfaces import Batch, IBackend, IReadTransaction, Recovered
+from twistedetcd.raft.changebytes import decode_change
+from twistedetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, Snapshot
+from twistedetcd.schema import (
+    AUTH_ROLES,
+    AUTH_USERS,
+    CLUSTER,
+    CLUSTER_VERSION,
+    CONF_STATE,
+    CONSISTENT_INDEX,
+    MEMBERS,
+    MEMBERS_REMOVED,
+    META,
+    STORAGE_VERSION,
+    TERM,
+)
+from twistedetcd.server.bootstrap import read_mark
+from twistedetcd.snap.bbolt.reading import ImageFile
+from twistedetcd.snap.files import SnapshotFiles
+from twistedetcd.snap.install import install
+from twistedetcd.startup.backend_selection import open_backend
+from twistedetcd.util.checksum import crc32c
+from twistedetcd.wal.reading import verify, vouched_snapshots
+
+_SHOWN_BYTES = 60
+
+
+class EtcdData(NamedTuple):
+    """The state from which etcd would restart."""
+
+    database: str
+    """The path of ``db``, or of a received snapshot that was about to replace it."""
+    corrections: Batch
+    """The raft position and membership, which etcd takes from its WAL and this server from its backend."""
+    snapshot: Snapshot
+    log: Recovered
+
+
+class Checksum(NamedTuple):
+    """The CRC-32C and the size of all records of a database."""
+
+    crc: int
+    size_bytes: int
+
+
+@contextmanager
+def image_at(path: str, lenient: bool = False) -> Iterator[ImageFile]:
+    """
+    Open a database file in etcd's bbolt format; see `ImageFile`.
+
+    Raises:
+        SnapshotImageError: The file is not a valid database.
+        OSError: Disk I/O failed.
+    """
+    with closing(ReadOnlyFiles().open(path)) as file:
+        with naming(path):
+            image = ImageFile(file, lenient)
+        yield image
+
+
+def read_etcd(snap_dir: str, wal_dir: str, keep_applied: bool = False) -> EtcdData:
+    """
+    Read etcd's files without modifying them.  Applied entries are kept only with ``keep_applied``.
+
+    Raises:
+        MemberError: The files are damaged or inconsistent, or hold something that this server cannot.
+        OSError: Disk I/O failed.
+    """
+    path = os.path.join(snap_dir, DATABASE)
+    with image_at(path) as image:
+        index = image.consistent_index
+    snapshot, log = _read_log(snap_dir, wal_dir, 0 if keep_applied else index)
+    if index > (log.entries[-1].index if log.entries else snapshot.index):
+        raise MemberError(f"the database {path} is ahead of the WAL in {wal_dir}: entries are missing")
+    if index < snapshot.index:
+        index, path = snapshot.index, os.path.join(snap_dir, f"{snapshot.index:016x}.snap.db")
+        if not os.path.exists(path):
+            raise MemberError(f"etcd's database is older than its last snapshot, and {path} is missing")
+    check_names(path)
+    for entry in log.entries:
+        if entry.index > index and entry.data and not entry.type:
+            _check_entry(entry, wal_dir)
+    with image_at(path) as image:
+        try:
+            if version := dict(image.pairs(CLUSTER)).get(CLUSTER_VERSION):
+                check_not_older(Version.parse(ETCD_VERSION), Version.parse(version.decode()))
+            return EtcdData(path, _corrections(image, index, snapshot, log), snapshot, log)
+        except ValueError as error:
+            raise MemberError(f"cannot use the etcd database {path}: {error}") from error
+
+
+def _read_log(snap_dir: str, wal_dir: str, applied: int) -> tuple[Snapshot, Recovered]:
+    """Read a WAL from the newest usable snapshot that it records."""
+    files = ReadOnlyFiles()
+    vouched = vouched_snapshots(files, wal_dir)
+    snapshots = SnapshotFiles(files, snap_dir)
+    for index, term in [*(name for name in snapshots.list() if name in vouched), (0, 0)]:
+        try:
+            snapshot = snapshots.read(index, term) if index else Snapshot()
+            return snapshot, verify(files, wal_dir, index, term, applied)
+        except (ValueError, WALSnapshotError) as error:
+            reason = error
+    raise MemberError(f"no usable snapshot in {snap_dir}: {reason}")
+
+
+def check_names(path: str) -> None:
+    """Raise `MemberError` if a bbolt file has a user or role whose name this server cannot store."""
+    with image_at(path, lenient=True) as image:
+        for kind, bucket in (("user", AUTH_USERS), ("role", AUTH_ROLES)):
+            for name, _ in image.pairs(bucket) if bucket in image.buckets else ():
+                try:
+                    check_name(name.decode())
+                except (UnicodeDecodeError, NameTooLongError) as error:
+                    raise MemberError(
+                        f"{path} has the {kind} {_shown(name)}, but names must be valid UTF-8 of at most "
+                        f"{NAME_BYTES_MAX} bytes: delete the {kind} with etcd first"
+                    ) from error
+
+
+def _check_entry(entry: Entry, wal_dir: str) -> None:
+    try:
+        request = decode(entry.data)
+        check_limits(request.kind, request.message)
+    except NameTooLongError:
+        reason = f"the name {_shown(request.message.name.encode())} is longer than {NAME_BYTES_MAX} bytes"
+    except (DecodeError, ValueError):
+        reason = PARSER_LIMITS
+    else:
+        return
+    raise MemberError(
+        f"cannot apply entry {entry.index} of the WAL in {wal_dir}: {reason}; let etcd apply it, delete any "
+        "such user or role, and stop etcd cleanly"
+    )
+
+
+def _shown(name: bytes) -> str:
+    return repr(name[:_SHOWN_BYTES])[1:] + ("..." if len(name) > _SHOWN_BYTES else "")
+
+
+def raft_position(index: int, term: int, conf_state: ConfState) -> dict[bytes, bytes]:
+    """Return the records of the ``meta`` bucket that describe the last applied entry."""
+    fields = {name: value for name, value in conf_state._asdict().items() if value}
+    return {
+        CONSISTENT_INDEX: index.to_bytes(8, "big"),
+        TERM: term.to_bytes(8, "big"),
+        CONF_STATE: json.dumps(fields, separators=(",", ":")).encode(),
+    }
+
+
+def _corrections(image: ImageFile, index: int, snapshot: Snapshot, log: Recovered) -> Batch:
+    applied = [entry for entry in log.entries if entry.index <= index]
+    term = applied[-1].term if applied else log.left_out[1] if log.left_out else snapshot.term
+    changes = [entry for entry in (*log.changes, *applied) if entry.type]
+    meta = dict(image.pairs(META))
+    if STORAGE_VERSION in meta:
+        # etcd 3.6 trusts its buckets, but a restore leaves the old cluster's raft configuration in them.
+        _, _, stored = read_mark(lambda _, key: meta.get(key))
+        return {META: raft_position(index, term, stored if changes else snapshot.conf_state)}
+    roster = _replay_membership(image, snapshot, changes)
+    conf_state = ConfState(tuple(one.id for one in roster.voters), tuple(one.id for one in roster.learners))
+    members: dict[bytes, bytes | None] = {key: None for key, _ in image.pairs(MEMBERS)}
+    removed: dict[bytes, bytes | None] = {key: None for key, _ in image.pairs(MEMBERS_REMOVED)}
+    return {
+        META: raft_position(index, term, conf_state if changes else snapshot.conf_state),
+        MEMBERS: members | {b"%x" % one.id: one.to_json() for one in roster.members},
+        MEMBERS_REMOVED: removed | {b"%x" % number: b"removed" for number in roster.removed},
+    }
+
+
+def _replay_membership(image: ImageFile, snapshot: Snapshot, changes: Sequence[Entry]) -> Roster:
+    """Rebuild the membership as etcd 3.5 does.  Its buckets can miss removals and promotions."""
+    stored = {int(key, 16): Member.from_json(data) for key, data in image.pairs(MEMBERS)}
+    known = {*stored, *(int(key, 16) for key, _ in image.pairs(MEMBERS_REMOVED))}
+    members, removed, _ = decode_membership(snapshot.data) if snapshot.index else ([], [], "")
+    roster = Roster(members, removed, sys.maxsize)
+    for change in map(decode_change, changes):
+        if not isinstance(change, ConfChange):
+            raise ValueError("its WAL has a joint configuration change")
+        # A learner that was never stored was rejected by the learner limit of that time.
+        if change.type != ConfChangeType.ADD_LEARNER_NODE or change.node_id in known:
+            roster.apply(change)
+    published = [(one, stored.get(one.id, one)) for one in roster.members]
+    return Roster(
+        [
+            one._replace(name=new.name, client_urls=new.client_urls) if new.name else one
+            for one, new in published
+        ],
+        roster.removed,
+    )
+
+
+def check_durable(backend: IBackend, spec: str) -> None:
+    """Close the backend and raise `MemberError` if it is not durable."""
+    if not backend.durable:
+        backend.close()
+        raise MemberError(f"the backend {spec} is not durable: the data would be lost")
+
+
+def copy_image(image: ImageFile, spec: str, directory: str, progress: Callable[[float], None]) -> IBackend:
+    """Create the backend that ``spec`` names as a verified copy of a database.  The caller closes it."""
+    backend = open_backend(spec, directory)
+    check_durable(backend, spec)
+    try:
+        for _ in install(backend, image):
+            progress(min(0.99, backend.size_bytes() / image.size_bytes))
+        with closing(backend.read()) as view:
+            check_copy(image, view)
+    except BaseException:
+        backend.close()
+        raise
+    return backend
+
+
+def check_copy(image: ImageFile, view: IReadTransaction) -> None:
+    """Raise `MemberError` unless a bbolt file and a backend hold the same records."""
+    theirs = checksum(image.buckets, image.pairs)
+    ours = checksum(view.buckets(), lambda bucket: view.range(bucket, b"", None))
+    if ours != theirs:
+        raise MemberError(
+            f"the copy is damaged: the bbolt file has hash {theirs.crc}, the backend {ours.crc}"
+        )
+
+
+def checksum(buckets: Iterable[bytes], pairs: Callable[[bytes], Iterable[tuple[bytes, bytes]]]) -> Checksum:
+    """Hash the records that ``pairs`` returns for each bucket."""
+    crc = size = 0
+    for bucket in sorted(buckets):
+        for key, value in pairs(bucket):
+            crc = crc32c(value, crc32c(bucket + key, crc))
+            size += len(key) + len(value)
+    return Checksum(crc, size)
