@@ -126,7 +126,7 @@ class Launched:
                 return found
             if time.monotonic() > end:
                 raise BenchError(
-                    f"{name} did not answer within {READY_SECONDS_MAX:.0f} s{_log_tail(self.log)}"
+                    f"{name} did not respond within {READY_SECONDS_MAX:.0f} s{_log_tail(self.log)}"
                 )
             time.sleep(pause_seconds)
         raise BenchError(f"{name} ended with status {self.process.returncode}{_log_tail(self.log)}")

@@ -207,7 +207,7 @@ class InProcessChannel:
         return result
 
     def call(self, path: str, request: Message, seconds: float | None = None) -> Deferred[Any]:
-        """See `IChannel.call`."""
+        """Make an in-process RPC and return a Deferred that fires with its response."""
         parse, method = self._known[path]
         answer: Deferred[Any]
         if method.unary is not None and not self.closed:
@@ -278,12 +278,12 @@ class InProcessChannel:
             found.callback(None if record is None else _parse_record(record))
 
     def open(self, path: str, received: Callable[[Any], None]) -> _OpenCall:
-        """See `IChannel.open`."""
+        """Open a streaming RPC that passes each response to ``received``."""
         parse, _ = self._known[path]
         return self._begin(path, lambda message: received(parse(message)))
 
     def close(self) -> Deferred[None]:
-        """See `IChannel.close`."""
+        """Close the channel and fail all calls in flight."""
         self.closed = True
         for served in list(self._open):
             served.end(Failure(StoppedError()))

@@ -77,7 +77,7 @@ class MemoryStorage:
         self._entries: list[Entry] = []
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """See `Storage`."""
+        """Return the saved hard state and cluster configuration."""
         return self._hard_state, self._snapshot.conf_state
 
     def set_hard_state(self, state: HardState) -> None:
@@ -85,7 +85,7 @@ class MemoryStorage:
         self._hard_state = state
 
     def entries(self, low: int, high: int, bytes_max: int) -> Sequence[Entry]:
-        """See `Storage`."""
+        """Return the Raft log entries in a half-open index range, up to a size limit."""
         base = self._compacted + 1
         if low < base:
             raise LogCompactedError
@@ -94,7 +94,7 @@ class MemoryStorage:
         return limit(self._entries[low - base : high - base], bytes_max)
 
     def term(self, index: int) -> int:
-        """See `Storage`."""
+        """Return the term of the Raft log entry at an index."""
         position = index - self._compacted - 1
         if position < 0:
             if position == -1:
@@ -105,15 +105,15 @@ class MemoryStorage:
         return self._entries[position].term
 
     def first_index(self) -> int:
-        """See `Storage`."""
+        """Return the index of the first Raft log entry that has not been compacted."""
         return self._compacted + 1
 
     def last_index(self) -> int:
-        """See `Storage`."""
+        """Return the index of the last Raft log entry."""
         return self._compacted + len(self._entries)
 
     def snapshot(self) -> Snapshot:
-        """See `Storage`; the empty snapshot when none was made."""
+        """Return the latest Raft snapshot, or the empty snapshot if none was made."""
         return self._snapshot
 
     def append(self, entries: Sequence[Entry]) -> None:

@@ -39,7 +39,7 @@ class SecureEndpoint:
         self._clock = clock
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[Any]:
-        """See `IStreamClientEndpoint`."""
+        """Open a TLS connection and return a Deferred that fires with its protocol."""
         factory = TLSMemoryBIOFactory(self._creator, True, protocolFactory, self._clock)
         factory.protocol = PromptTLS
         connecting: Deferred[Any] = self._plain.connect(factory)

@@ -39,11 +39,11 @@ class SelectedWAL(NamedTuple):
                 )
 
     def create(self, metadata: bytes, keeping: LogOptions) -> IWAL:
-        """See `IWALFactory.create`."""
+        """Create a WAL with the configured plugin, directory and options."""
         return IWAL(self.factory.create(self.files, self.directory, metadata, keeping, **self.options))
 
     def open(self, index: int, term: int, keeping: LogOptions) -> IWAL:
-        """See `IWALFactory.open`."""
+        """Open the existing WAL at the Raft snapshot with this index and term."""
         return IWAL(self.factory.open(self.files, self.directory, index, term, keeping, **self.options))
 
 

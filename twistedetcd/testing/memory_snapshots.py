@@ -23,20 +23,20 @@ class MemorySnapshotter:
         self.snapshots: dict[tuple[int, int], Snapshot] = {}
 
     def save(self, snapshot: Snapshot) -> None:
-        """See `ISnapshotter.save`."""
+        """Store a Raft snapshot in memory."""
         self.snapshots[snapshot.term, snapshot.index] = snapshot
 
     def load(self) -> Iterator[Snapshot]:
-        """See `ISnapshotter.load`."""
+        """Yield the stored Raft snapshots, newest first."""
         for name in sorted(self.snapshots, reverse=True):
             yield self.snapshots[name]
 
     def list(self) -> list[tuple[int, int]]:
-        """See `ISnapshotter.list`."""
+        """Return the index and term of each stored Raft snapshot, newest first."""
         return [(index, term) for term, index in sorted(self.snapshots, reverse=True)]
 
     def purge(self, keep: int, index: int) -> int:
-        """See `ISnapshotter.purge`."""
+        """Keep the newest ``keep`` snapshots up to ``index`` (all if 0); return the number deleted."""
         counted = [name for name in sorted(self.snapshots, reverse=True) if name[1] <= index]
         surplus = counted[keep:] if keep else []
         for name in surplus:

@@ -45,7 +45,7 @@ class MemoryWAL:
         return self._written_bytes
 
     def save(self, state: HardState | None, entries: Sequence[Entry]) -> Deferred[None]:
-        """See `IWAL.save`; completes synchronously."""
+        """Store Raft entries and hard state in memory, completing synchronously."""
         if self.closed:
             return fail(WALClosedError("in-memory WAL is closed"))
         self.saves.append((state, tuple(entries)))
@@ -62,7 +62,7 @@ class MemoryWAL:
     def save_snapshot(
         self, index: int, term: int, conf_state: ConfState, state: HardState | None = None
     ) -> Deferred[None]:
-        """See `IWAL.save_snapshot`."""
+        """Record the position of a Raft snapshot in the WAL."""
         if self.closed:
             return fail(WALClosedError("in-memory WAL is closed"))
         self.snapshots.append(SnapshotRecord(index, term, conf_state))
@@ -96,7 +96,7 @@ class MemoryWAL:
         return again
 
     def read_all(self) -> Recovered:
-        """See `IWAL.read_all`."""
+        """Return the WAL's state and the entries after the snapshot at which it was opened."""
         index, term, _ = self._opened_at
         known = {snapshot[:2] for snapshot in self.snapshots if snapshot.index <= self.hard_state.commit}
         if index and (index, term) not in known:
@@ -106,5 +106,5 @@ class MemoryWAL:
         return Recovered(b"", self.hard_state, entries, list(self.snapshots))
 
     def close(self) -> None:
-        """See `IWAL.close`."""
+        """Close the in-memory WAL."""
         self.closed = True

@@ -70,7 +70,7 @@ class SimulatedTransport:
         return self._receiver is not None
 
     def start(self, receiver: IRaftReceiver) -> None:
-        """See `IPeerTransport.start`."""
+        """Start receiving peer traffic from the simulated network."""
         self._receiver = receiver
         self._outgoing = OutgoingImages(self, receiver)
         self._incoming = IncomingImages(self, receiver)
@@ -78,7 +78,7 @@ class SimulatedTransport:
         self._probe_peers()
 
     def stop(self) -> Deferred[None]:
-        """See `IPeerTransport.stop`."""
+        """Stop sending and receiving peer traffic."""
         if self._receiver is not None:
             self._receiver = None
             self.network.detach(self.member, self)
@@ -93,12 +93,12 @@ class SimulatedTransport:
         return succeed(None)
 
     def add_peer(self, member: int, urls: Sequence[str]) -> None:
-        """See `IPeerTransport.add_peer`."""
+        """Register a peer so that messages can be sent to it."""
         self.peers[member] = tuple(urls)
         self._unknown_senders.pop(member, None)
 
     def remove_peer(self, member: int) -> None:
-        """See `IPeerTransport.remove_peer`; rejecting the peer's later messages is left to the receiver."""
+        """Unregister a peer; rejecting its later messages is left to the receiver."""
         self.peers.pop(member, None)
         self._unknown_senders.pop(member, None)
         self._heard.pop(member, None)
@@ -107,7 +107,7 @@ class SimulatedTransport:
             self._incoming.abort(member)
 
     def send(self, messages: Sequence[Message]) -> None:
-        """See `IPeerTransport.send`."""
+        """Send Raft messages over the simulated network, which may drop them."""
         for message in messages:
             assert message.type is not MessageType.SNAP, "snapshots must be sent with send_snapshot"
             if message.to in self.peers or message.to in self._unknown_senders:
@@ -115,14 +115,14 @@ class SimulatedTransport:
                 self.post(message.to, lane, "message", encode_message(message))
 
     def send_snapshot(self, message: Message, image: IImage) -> None:
-        """See `IPeerTransport.send_snapshot`."""
+        """Send a database snapshot to a peer over the simulated network."""
         if self._receiver is None:
             image.close()
         else:
             self._outgoing.send(message, image)
 
     def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
-        """See `IPeerTransport.ask`."""
+        """Make a peer RPC and return a Deferred that fires with the response or times out."""
         if self._receiver is None or len(self._asks) >= ASKS_MAX:
             return fail(TimeoutError())
         self._asked += 1
@@ -136,7 +136,7 @@ class SimulatedTransport:
         return answer
 
     def active_since(self, member: int) -> float | None:
-        """See `IPeerTransport.active_since`."""
+        """Return the time at which a peer became active, or `None` if it is inactive."""
         since, last = self._heard.get(member, (0.0, -SILENCE_SECONDS))
         return since if self.clock.seconds() - last < SILENCE_SECONDS else None
 

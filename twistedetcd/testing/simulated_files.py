@@ -143,12 +143,12 @@ class SimulatedFile:
         self._inode = inode
 
     def read(self, offset: int, length: int) -> bytes:
-        """See `IFile.read`."""
+        """Read a range of bytes from the simulated file."""
         self._files.step("read", self.name)
         return bytes(self._inode.data[offset : offset + length])
 
     def write(self, offset: int, data: bytes) -> None:
-        """See `IFile.write`.  If the disk fills up, write the bytes that fit and fail with ``ENOSPC``."""
+        """Write to the file.  If the disk fills up, write the bytes that fit and fail with ``ENOSPC``."""
         files, inode = self._files, self._inode
         files.step("write", self.name)
         end = min(offset + len(data), len(inode.data) + files.free_bytes)
@@ -160,7 +160,7 @@ class SimulatedFile:
             raise _os_error(errno.ENOSPC, self.name)
 
     def truncate(self, size: int) -> None:
-        """See `IFile.truncate`."""
+        """Set the length of the simulated file."""
         files, inode = self._files, self._inode
         files.step("truncate", self.name)
         if size - len(inode.data) > files.free_bytes:
@@ -170,11 +170,11 @@ class SimulatedFile:
         inode.data.extend(bytes(size - len(inode.data)))
 
     def size(self) -> int:
-        """See `IFile.size`."""
+        """Return the file's length in bytes."""
         return len(self._inode.data)
 
     def sync(self) -> None:
-        """See `IFile.sync`."""
+        """Simulate fsync, so that the file's contents survive a power failure."""
         try:
             self._files.step("sync", self.name)
         except OSError:
@@ -183,13 +183,13 @@ class SimulatedFile:
         self._inode.sync()
 
     def lock(self) -> None:
-        """See `IFile.lock`."""
+        """Lock the file exclusively, or raise `BlockingIOError` if another handle holds the lock."""
         if self._inode.owner not in (None, self):
             raise BlockingIOError(errno.EWOULDBLOCK, os.strerror(errno.EWOULDBLOCK), self.name)
         self._inode.owner = self
 
     def close(self) -> None:
-        """See `IFile.close`."""
+        """Close the file handle and release its lock, if any."""
         if self._inode.owner is self:
             self._inode.owner = None
 
@@ -291,7 +291,7 @@ class SimulatedFiles:
     # The file system.
 
     def open(self, path: str, create: bool = False) -> SimulatedFile:
-        """See `IFiles.open`."""
+        """Open a file on the simulated disk."""
         self.step("create" if create else "open", path)
         directory, name = self._parent(path)
         node = directory.names.get(name)
@@ -307,11 +307,11 @@ class SimulatedFiles:
         return SimulatedFile(self, path, node)
 
     def exists(self, path: str) -> bool:
-        """See `IFiles.exists`."""
+        """Return whether a path exists on the simulated disk."""
         return self._find(path) is not None
 
     def list(self, directory: str) -> list[str]:
-        """See `IFiles.list`."""
+        """Return the names in a simulated directory."""
         self.step("read", directory)
         found = self._find(directory)
         if isinstance(found, _Inode):
@@ -319,7 +319,7 @@ class SimulatedFiles:
         return sorted(found.names) if found is not None else []
 
     def make_directory(self, path: str) -> None:
-        """See `IFiles.make_directory`."""
+        """Create a directory on the simulated disk."""
         directory = self._root
         for name in _parts(path):
             node = directory.names.get(name)
@@ -332,7 +332,7 @@ class SimulatedFiles:
             directory = node
 
     def rename(self, source: str, target: str) -> None:
-        """See `IFiles.rename`."""
+        """Rename a path on the simulated disk."""
         self.step("rename", target)
         directory, name = self._parent(source)
         target_directory, target_name = self._parent(target)
@@ -343,7 +343,7 @@ class SimulatedFiles:
         directory.change(name, target_name, directory.names[name])
 
     def remove(self, path: str) -> None:
-        """See `IFiles.remove`."""
+        """Delete a file from the simulated disk."""
         self.step("remove", path)
         found = self._find(path)
         if isinstance(found, _Directory):
@@ -353,7 +353,7 @@ class SimulatedFiles:
             directory.change(name, None, None)
 
     def remove_directory(self, path: str) -> None:
-        """See `IFiles.remove_directory`."""
+        """Delete a directory from the simulated disk."""
         self.step("remove_directory", path)
         found = self._find(path)
         if isinstance(found, _Inode):
@@ -364,7 +364,7 @@ class SimulatedFiles:
             directory.change(name, None, None)
 
     def sync_directory(self, path: str) -> None:
-        """See `IFiles.sync_directory`."""
+        """Simulate fsync of a directory, so that its entries survive a power failure."""
         self.step("sync_directory", path)
         found = self._find(path)
         if not isinstance(found, _Directory):

@@ -94,7 +94,7 @@ class Timers:
         raise NotImplementedError
 
     def callLater(self, delay: float, callable: Callable[..., object], *args: Any, **kw: Any) -> TimedCall:
-        """See `IReactorTime`."""
+        """Schedule a function call after a delay in seconds."""
         assert delay >= 0, f"negative delay: {delay} seconds"
         now = self.seconds()
         time = now + delay
@@ -105,7 +105,7 @@ class Timers:
         return call
 
     def getDelayedCalls(self) -> list[TimedCall]:
-        """See `IReactorTime`."""
+        """Return the scheduled calls that are still pending."""
         return [call for _, number, call in self._heap if call.over is None and number == call.number]
 
     def push(self, call: TimedCall) -> None:

@@ -76,7 +76,7 @@ class Audit:
         self.now = now
 
     def around(self, path: str, served: Method) -> Method:
-        """See `ICallLink.around`."""
+        """Wrap a gRPC method so that its calls are recorded in the audit log."""
         parse = METHODS[path].request.FromString
 
         def audited(call: ServerCall, about: list[Any]) -> Any:

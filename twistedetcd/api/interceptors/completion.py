@@ -106,13 +106,13 @@ class EndingReceiver:
         self.writable = receiver.writable
 
     def message_received(self, message: bytes) -> None:
-        """See `Receiver`."""
+        """Pass a request message to the observer, if any, and then to the wrapped receiver."""
         if self._heard is not None:
             notify(self._heard, message)
         self._receiver.message_received(message)
 
     def cancelled(self) -> None:
-        """See `Receiver`."""
+        """Record the call as cancelled and notify the wrapped receiver."""
         self._call.end(Code.CANCELLED)
         self._receiver.cancelled()
 

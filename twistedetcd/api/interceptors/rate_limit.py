@@ -33,7 +33,7 @@ class UserLimits:
         """The leaky bucket of each user: its last update time and level."""
 
     def around(self, path: str, served: Method) -> Method:
-        """See `ICallLink.around`."""
+        """Wrap a gRPC method with the per-user rate limit, unless the method is exempt."""
         if path.startswith(NEVER_LIMITED):
             return served
 

@@ -80,7 +80,7 @@ class Tracing:
         self._propagator = TraceContextTextMapPropagator()
 
     def around(self, path: str, served: Method) -> Method:
-        """See `ICallLink.around`."""
+        """Wrap a gRPC method so that each call is traced as a server span."""
         method = METHODS[path]
         attributes = {"rpc.system": "grpc", "rpc.service": method.service, "rpc.method": method.name}
         name = path.removeprefix("/")

@@ -32,7 +32,7 @@ class CallTimes(Collector):
         self._times: dict[str, Histogram] = {}
 
     def around(self, path: str, served: Method) -> Method:
-        """See `ICallLink.around`."""
+        """Wrap a gRPC method to record its latency in a histogram."""
         times = self._times[path] = Histogram.of_bounds(BOUNDS)
         now = self._now
 
@@ -54,7 +54,7 @@ class CallTimes(Collector):
         return Method(unary=unary) if served.unary is not None else Method(stream=stream)
 
     def describe(self) -> list[Metric]:
-        """See `MemberCollector.describe`."""
+        """Return no metric descriptions, so that registration does not trigger a collection."""
         return []
 
     def collect(self) -> Iterator[Metric]:

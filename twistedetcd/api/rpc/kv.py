@@ -1,4 +1,4 @@
-"""etcdserverpb.KV."""
+"""Handlers for the ``etcdserverpb.KV`` gRPC service."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""etcdserverpb.Lease."""
+"""Handlers for the ``etcdserverpb.Lease`` gRPC service."""
 
 from __future__ import annotations
 
@@ -300,7 +300,7 @@ class _KeepAlive:
 
 
 class _Renewal:
-    """See `twistedetcd.server.leases.Renewal`."""
+    """One lease renewal requested on a keepalive stream, and its eventual response."""
 
     __slots__ = ("_header", "_lease_id", "_stream", "answer")
 

@@ -65,7 +65,7 @@ class SimpleTokens:
             self.stop()
 
     def stop(self) -> None:
-        """See `Tokens`."""
+        """Cancel the timer that removes expired tokens."""
         if self._sweeping is not None:
             self._sweeping.cancel()
             self._sweeping = None
@@ -144,7 +144,7 @@ class SignedTokens:
         self._keys = read_keys(options)
 
     def stop(self) -> None:
-        """See `Tokens`."""
+        """Do nothing: the JWT provider has no timers to cancel."""
 
     def _look(self) -> list[tuple[int, int, int] | None]:
         return [_stamp(path) for path in (self._options.private_key_file, self._options.public_key_file)]
@@ -165,7 +165,7 @@ class SignedTokens:
         return self._keys
 
     def caller(self, token: str) -> Caller | None:
-        """See `Tokens`."""
+        """Return the user that a JWT identifies, or `None` if the token is invalid or expired."""
         keys = self._current_keys()
         known = self._known.get(token)
         if known is None:
@@ -195,7 +195,7 @@ class SignedTokens:
 
     def log_in(self, name: str) -> Deferred[bytes]:
         """
-        See `Tokens`.
+        Issue a signed JWT for the user ``name``.
 
         Raises:
             VerifyOnlyError: Tokens are signed elsewhere.

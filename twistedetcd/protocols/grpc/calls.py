@@ -76,7 +76,7 @@ class ServerCall(Protocol):
 
     @property
     def connection(self) -> Client:
-        """The client."""
+        """The client connection on which the call arrived."""
 
     @property
     def queue(self) -> Backlog | None:

@@ -176,7 +176,7 @@ class Exchange:
                 self._producer.pauseProducing()
 
     def writeSequence(self, data: Any) -> None:
-        """See `ITransport`."""
+        """Write several chunks of the HTTP response."""
         self.write(b"".join(data))
 
     def _answer_head(self, data: bytes) -> bytes:
@@ -226,11 +226,11 @@ class Exchange:
             protocol.connectionLost(Failure(reason))
 
     def getPeer(self) -> IAddress:
-        """See `ITransport`."""
+        """Return the client's address."""
         return self._transport.getPeer()
 
     def getHost(self) -> IAddress:
-        """See `ITransport`."""
+        """Return the server's address on this connection."""
         return self._transport.getHost()
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
@@ -238,7 +238,7 @@ class Exchange:
         self._producer = producer
 
     def unregisterProducer(self) -> None:
-        """See `IConsumer`."""
+        """Detach the producer of the HTTP response."""
         self._producer = None
 
     def pauseProducing(self) -> None:
@@ -250,7 +250,7 @@ class Exchange:
         self._call.resume()
 
     def stopProducing(self) -> None:
-        """See `IPushProducer`."""
+        """End this HTTP exchange by calling ``loseConnection``."""
         self.loseConnection()
 
 

@@ -332,7 +332,7 @@ class Channel(HTTPChannel):
         self.loseConnection()
 
     def answered(self, answer: bytes, rest: bytes) -> None:
-        """See `twistedetcd.protocols.http1.header_cache.Connection`."""
+        """Send an HTTP response; ``rest`` is the input that followed its request."""
         if has_room(self._direct):
             write_now(self._direct, answer)
         else:

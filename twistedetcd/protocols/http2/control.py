@@ -131,12 +131,16 @@ class Control(Sender):
 
     def _on_headers(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if stream_id & 1 == 0:
-            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, f"HEADERS on stream {stream_id}")
+            raise ConnectionFaultError(
+                ErrorCode.PROTOCOL_ERROR, f"HEADERS on even-numbered stream {stream_id}"
+            )
         if flags & PADDED:
             payload = unpadded(payload)
         if flags & PRIORITIZED:
             if len(payload) < 5:
-                raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "HEADERS without its priority")
+                raise ConnectionFaultError(
+                    ErrorCode.FRAME_SIZE_ERROR, "HEADERS frame is too short for its priority fields"
+                )
             self._check_dependency(stream_id, payload)
             payload = payload[5:]
         if flags & END_HEADERS:
@@ -190,7 +194,7 @@ class Control(Sender):
 
     def _on_settings(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if stream_id:
-            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "SETTINGS on a stream")
+            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "SETTINGS frame must use stream 0")
         if len(payload) % 6 or (flags & ACK and payload):
             raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "invalid SETTINGS size")
         if flags & ACK:
@@ -247,7 +251,7 @@ class Control(Sender):
 
     def _on_goaway(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if stream_id:
-            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "GOAWAY on a stream")
+            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "GOAWAY frame must use stream 0")
         if len(payload) < 8:
             raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "invalid GOAWAY size")
         self._allowances.spend(IDLE_FRAMES, self._now)
@@ -263,7 +267,7 @@ class Control(Sender):
                 raise ConnectionFaultError(ErrorCode.ENHANCE_YOUR_CALM, "too many WINDOW_UPDATE frames")
         if stream_id == 0:
             if increment == 0:
-                raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE of 0")
+                raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE increment is 0")
             if increment < TINY_UPDATE_BYTES and self.waiting_bytes:
                 self._count_tiny_update()
             self.send_window += increment
@@ -277,7 +281,7 @@ class Control(Sender):
         if stream is None:
             return
         if increment == 0:
-            raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE of 0")
+            raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE increment is 0")
         if increment < TINY_UPDATE_BYTES and stream.queue is not None:
             self._count_tiny_update()
         stream.send_window += increment

@@ -78,7 +78,7 @@ class Decoder:
                         headers.append(table[_STATIC_LAST - index])
                 elif octet >= 0x40:  # literal with incremental indexing
                     if octet == 0x80:
-                        raise HeaderBlockError("header field index 0")
+                        raise HeaderBlockError("invalid HPACK header field index 0")
                     header, at = self._literal(block, at, octet & 0x3F, 0x3F)
                     headers.append(header)
                     self._insert(header)
@@ -143,7 +143,7 @@ class Decoder:
         end = at + length
         raw = block[at:end]
         if len(raw) != length:
-            raise HeaderBlockError("string longer than its block")
+            raise HeaderBlockError("HPACK string is longer than its header block")
         return decode_huffman(raw) if octet >= 0x80 else raw, end
 
     def _insert(self, header: Header) -> None:

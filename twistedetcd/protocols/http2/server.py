@@ -125,7 +125,9 @@ class ServerConnection(Control):
             high, low, kind, flags, stream_id = unpack_header(data, at)
             length = high << 8 | low
             if length > FRAME_BYTES_MAX:
-                raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, f"frame of {length} bytes")
+                raise ConnectionFaultError(
+                    ErrorCode.FRAME_SIZE_ERROR, f"frame of {length} bytes is too large"
+                )
             start = at + 9
             stop = start + length
             if stop > end:
@@ -231,7 +233,9 @@ class ServerConnection(Control):
         self._last_id = stream_id
         request, extra = self._requests.request(stream_id, block)
         if len(self.streams) >= self._streams_allowed:
-            raise StreamFaultError(stream_id, ErrorCode.REFUSED_STREAM, "no more streams")
+            raise StreamFaultError(
+                stream_id, ErrorCode.REFUSED_STREAM, "server accepts no more streams on this connection"
+            )
         stream = self._stream_class(stream_id, request, self._peer_initial_window, ended)
         if extra is not None:
             stream.due, stream.varied = extra
@@ -248,7 +252,9 @@ class ServerConnection(Control):
         if stream is None:
             # Trailers may still be in flight after our reset, but IDs cannot be reused (RFC 9113, 5.1.1).
             if any(name[:1] == b":" for name, _ in headers):
-                raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, f"stream {stream_id} is not new")
+                raise ConnectionFaultError(
+                    ErrorCode.PROTOCOL_ERROR, f"stream ID {stream_id} is reused or out of order"
+                )
             if stream_id not in self._reset_ids:
                 raise ConnectionFaultError(ErrorCode.STREAM_CLOSED, f"HEADERS on closed stream {stream_id}")
             return

@@ -36,11 +36,11 @@ class SystemNames:
         self._reactor = reactor
 
     def names_of(self, address: str) -> Awaitable[Sequence[str]]:
-        """See `Names`."""
+        """Look up the hostnames of an IP address (reverse DNS)."""
         return self._in_thread(_names_of, address)
 
     def addresses_of(self, name: str) -> Awaitable[Sequence[str]]:
-        """See `Names`."""
+        """Resolve a hostname to its IP addresses."""
         return self._in_thread(_addresses_of, name)
 
     def _in_thread(self, look_up: Callable[[str], list[str]], host: str) -> Awaitable[Sequence[str]]:

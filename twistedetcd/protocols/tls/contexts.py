@@ -163,7 +163,7 @@ class ServerTLS:
         return _Loaded(context, candidate_stores(trusted, verifies_clients=True), revoked)
 
     def serverConnectionForTLS(self, tlsProtocol: TLSMemoryBIOProtocol) -> SSL.Connection:
-        """See `IOpenSSLServerConnectionCreator`."""
+        """Create the OpenSSL connection for an accepted client."""
         options, loaded = self._options, self._files.current()
         connection = Handshaking(loaded.context)
         if self._requires_certificate:
@@ -220,7 +220,7 @@ class _Dialer:
                 self._host = self._server_name.decode()
 
     def clientConnectionForTLS(self, tlsProtocol: TLSMemoryBIOProtocol) -> SSL.Connection:
-        """See `IOpenSSLClientConnectionCreator`."""
+        """Create the OpenSSL connection for an outgoing TLS handshake."""
         options, loaded = self._tls.options, self._tls.files.current()
         connection = Handshaking(loaded.context)
         if self._server_name:

@@ -32,7 +32,7 @@ BEHIND_BYTES_FEW = 1024 * 1024
 
 
 class Replaceable(Protocol):
-    """See `twistedetcd.backends.replaceable.ReplaceableBackend`."""
+    """The part of `twistedetcd.backends.replaceable.ReplaceableBackend` that defragmentation uses."""
 
     engine: IBackend
 

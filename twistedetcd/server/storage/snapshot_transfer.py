@@ -261,7 +261,7 @@ class Sink:
         self._over: Callable[[bool], None] | None = over
 
     def write(self, chunk: bytes) -> None:
-        """See `IImageSink.write`."""
+        """Write the next chunk of the incoming database snapshot."""
         try:
             self._receiving.write(chunk)
         except BaseException:
@@ -269,7 +269,7 @@ class Sink:
             raise
 
     def finish(self) -> Deferred[None]:
-        """See `IImageSink.finish`."""
+        """Finalize the received database snapshot in the worker, then report its arrival."""
         finished = self._run_in_worker(self._receiving.finish).addBoth(self._finished)
         return finished.addCallback(lambda _: self._arrived())
 
@@ -278,7 +278,7 @@ class Sink:
         return result
 
     def abort(self) -> None:
-        """See `IImageSink.abort`."""
+        """Cancel the transfer and discard the partial database snapshot."""
         self._end(False)
         self._receiving.abort()
 

@@ -31,16 +31,16 @@ class AsyncMember(Member):
         """Responses from the apply thread that Raft has not yet received."""
 
     def has_work(self) -> bool:
-        """See `Member.has_work`."""
+        """Return whether the member has Ready processing that can proceed now."""
         return self.node is not None and bool(self._parts(self.node))
 
     def forget_work(self) -> None:
-        """See `Member.forget_work`."""
+        """Discard all pending Ready processing after a crash."""
         for queue in (self._to_append, self._written, self._to_apply, self._saved, self._done):
             queue.clear()
 
     def work(self) -> None:
-        """See `Member.work`."""
+        """Perform one step of Ready processing."""
         node = self.node
         assert node is not None
         self._world.random.choice(self._parts(node))()
@@ -93,7 +93,7 @@ class AsyncMember(Member):
         self._done.extend(message.responses)
 
     def apply_all(self) -> None:
-        """See `Member.apply_all`."""
+        """Apply all committed entries received from Raft so far."""
         while self._to_apply:
             self._apply_next()
 

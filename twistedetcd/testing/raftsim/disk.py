@@ -63,11 +63,11 @@ class View(MemoryStorage):
         self._configuration, self._snapshot_ready = configuration, snapshot_ready
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """See `twistedetcd.raft.storage.Storage`; the configuration is that of the applied index."""
+        """Return the saved hard state and the cluster configuration as of the applied index."""
         return super().initial_state()[0], self._configuration
 
     def snapshot(self) -> Snapshot:
-        """See `twistedetcd.raft.storage.Storage`."""
+        """Return the latest Raft snapshot, or raise if it is temporarily unavailable."""
         if not self._snapshot_ready():
             raise SnapshotTemporarilyUnavailableError
         return super().snapshot()

@@ -28,7 +28,7 @@ class SyncMember(Member):
         self._on_disk = (self._write, self._sync, self._apply_before_advance)
 
     def has_work(self) -> bool:
-        """See `Member.has_work`."""
+        """Return whether the member has Ready processing that can proceed now."""
         return self.node is not None and (self._can_apply() or self._is_due(self.node))
 
     def _can_apply(self) -> bool:
@@ -40,13 +40,13 @@ class SyncMember(Member):
         return node.has_ready()
 
     def forget_work(self) -> None:
-        """See `Member.forget_work`."""
+        """Discard all pending Ready processing after a crash."""
         self._duties.clear()
         self._to_apply.clear()
         self._ready = None
 
     def work(self) -> None:
-        """See `Member.work`."""
+        """Perform one step of Ready processing."""
         node = self.node
         assert node is not None
         due = self._is_due(node)
@@ -88,7 +88,7 @@ class SyncMember(Member):
         self.apply_all()
 
     def apply_all(self) -> None:
-        """See `Member.apply_all`."""
+        """Apply all committed entries received from Raft so far."""
         while self._to_apply:
             self.apply(self._to_apply.popleft())
 

@@ -222,7 +222,7 @@ class MemberCall(AdaptedCall):
     # The interface used by RPC handlers.
 
     def send(self, message: bytes) -> int:
-        """See `twistedetcd.protocols.grpc.calls.Call.send`; nothing ever waits."""
+        """Send a response message to the simulated client; return 0, as nothing is ever queued."""
         if not (self.done or self.life.dead):
             self._down.carry(self._client.arrived, message)
         return 0

@@ -77,7 +77,7 @@ class Listener:
         self._watches.watch(b"\0", b"", self)
 
     def changed(self, watches: Sequence[Any], batch: Any) -> Sequence[Any]:
-        """See `IWatchReceiver`."""
+        """Record a batch of watch events, unless the member has crashed."""
         if not self._life.dead:
             self._chronicle.told(self._life.machine.name, batch.events)
         return ()
