@@ -26,7 +26,7 @@ SECONDS_MAX = 60.0
 
 
 def create(key: bytes) -> bytes:
-    """Return a request to watch a key, with gRPC's prefix."""
+    """Return a length-prefixed gRPC message that creates a watch on a key."""
     request = WatchRequest(create_request=WatchCreateRequest(key=key)).SerializeToString()
     return b"\0" + len(request).to_bytes(4, "big") + request
 

@@ -188,7 +188,7 @@ def current_name(module: str) -> str:
 
 
 class AliasFinder:
-    """The import hook that serves `MODULES` and `NAMES`."""
+    """The import hook that keeps the old paths of moved modules and names importable."""
 
     def find_spec(
         self, name: str, path: Sequence[str] | None, target: ModuleType | None = None

@@ -105,7 +105,7 @@ class LongRunningCall:
         self._gone()
 
     def end(self, error: EtcdError) -> None:
-        """End the call with an error of the member."""
+        """End the call with the gRPC status for an error that the member raised."""
         self.fail(error.code, error.message)
 
     def half_closed(self) -> None:

@@ -58,6 +58,6 @@ class UndoLog:
         return next((key for key, _ in self._extents.items(start, end, False, True)), end)
 
     def close(self) -> None:
-        """Discard the values."""
+        """Discard the previous values saved in this undo log."""
         with suppress(OSError):  # Closing flushes values that are no longer needed, perhaps to a full disk.
             self._values.close()

@@ -276,4 +276,4 @@ class Store:
 
 
 def _ignore(changes: Changes) -> None:
-    """Do nothing: the default of `Store.show`."""
+    """Do nothing; this is the default callback for `Store.show`."""

@@ -369,7 +369,7 @@ class Watches:
                 cohort.add(watch)
 
     def _wait(self, cohort: Interests) -> None:
-        """Queue a non-empty cohort for its next history read."""
+        """Queue a non-empty group of unsynced watches for its next history read."""
         if cohort.count:
             self._arrivals += 1
             self._cohorts[self._arrivals] = cohort
@@ -475,4 +475,4 @@ class Watches:
 
 
 def _nothing() -> None:
-    """Do nothing: the default of `Watches.wake`."""
+    """Do nothing; this is the default callback for `Watches.wake`."""

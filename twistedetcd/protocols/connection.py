@@ -256,7 +256,7 @@ class GRPCProtocol(Protocol):
         return True
 
     def stopProducing(self) -> None:
-        """The transport is closing; `connectionLost` follows."""
+        """Do nothing: the transport is closing, and ``connectionLost`` follows."""
 
     def _pause_reading(self) -> None:
         if self._reading and not self._closing:

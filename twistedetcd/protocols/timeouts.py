@@ -47,7 +47,7 @@ class TimeoutScheduler:
                 self.awake[connection] = None
 
     def wake(self, connection: GRPCProtocol) -> None:
-        """Check a connection in every round from now on."""
+        """Include a connection in every periodic timeout check from now on."""
         self.forget(connection)
         self.awake[connection] = None
 

@@ -138,7 +138,7 @@ class Turn:
             self._last = None
 
     def flush(self) -> None:
-        """Do the work and write the output now."""
+        """Run the work scheduled for the end of the reactor turn and flush output now."""
         self._gathering = True
         self._wanted = False
         self._previous_calls, self._calls = self._calls, 0

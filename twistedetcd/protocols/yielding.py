@@ -26,7 +26,7 @@ GiveWay: TypeAlias = Callable[[], None]
 
 
 def keep_on() -> None:
-    """Do not yield."""
+    """Do nothing, so that the current work continues without yielding."""
 
 
 def _yield() -> None:

@@ -242,7 +242,7 @@ class RawNode:
         step(self._raft, Message(MessageType.TRANSFER_LEADER, sender=to))
 
     def forget_leader(self) -> None:
-        """Forget which member leads, without campaigning."""
+        """Forget the current leader without starting an election."""
         step(self._raft, Message(MessageType.FORGET_LEADER))
 
     def report_unreachable(self, member: int) -> None:

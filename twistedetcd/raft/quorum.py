@@ -14,7 +14,7 @@ INFINITE = 2**64 - 1
 
 
 class VoteResult(IntEnum):
-    """The result of a vote so far."""
+    """The outcome of a Raft vote: pending, won or lost."""
 
     PENDING = 1
     LOST = 2

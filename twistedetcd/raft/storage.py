@@ -81,7 +81,7 @@ class MemoryStorage:
         return self._hard_state, self._snapshot.conf_state
 
     def set_hard_state(self, state: HardState) -> None:
-        """Keep ``state`` for `initial_state`."""
+        """Store the Raft hard state that `initial_state` returns."""
         self._hard_state = state
 
     def entries(self, low: int, high: int, bytes_max: int) -> Sequence[Entry]:

@@ -111,7 +111,7 @@ class Unstable:
             self.offset_in_progress = max(self.offset_in_progress, self.offset)
 
     def stable_snapshot_to(self, index: int) -> None:
-        """Drop the snapshot of ``index``, which is saved."""
+        """Drop the unstable snapshot at ``index`` once it has been persisted."""
         if self.snapshot and self.snapshot.index == index:
             self.snapshot = None
             self.snapshot_in_progress = False

@@ -142,7 +142,7 @@ def check_available(groups: Sequence[tuple[Sequence[Address], bool]]) -> None:
 
 
 def _hold(held: ExitStack, address: Address, addresses: Sequence[Address], is_shared: bool) -> None:
-    """Occupy an address until ``held`` is closed."""
+    """Keep a socket bound to an address until ``held`` is closed."""
     host, port, tls = address
     if tls and _has_both_schemes(address, addresses):
         return

@@ -217,7 +217,7 @@ class ClientPorts(Service):
 
 @implementer(IHalfCloseableProtocol)
 class _HalfCloseable(ProtocolWrapper):
-    """Passes on half-closes, which a plain wrapper does not."""
+    """A protocol wrapper that also forwards half-close events."""
 
     wrappedProtocol: Any
 

@@ -117,7 +117,7 @@ def _check_space(directory: str, record_bytes: int) -> None:
 
 
 def _progress() -> Callable[[float], None]:
-    """Return a callback that logs each tenth of the work."""
+    """Return a callback that logs conversion progress every 10 percent."""
     logged = 0
 
     def report(done: float) -> None:

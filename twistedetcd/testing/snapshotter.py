@@ -77,7 +77,7 @@ class SnapshotterKit(_Case):
         self.assertEqual(places[::-1], list(self.snapshotter.list()))
 
     def test_without_data(self) -> None:
-        """A snapshot may have no data."""
+        """The snapshotter must accept a Raft snapshot with empty data."""
         snapshot = Snapshot(1, 1, ConfState((1,)))
         self.snapshotter.save(snapshot)
         self.assertEqual([snapshot], list(self.open_again(self.snapshotter).load()))

@@ -66,7 +66,7 @@ class LoopWake:
         return not (self._called or self._handle.cancelled())
 
     def cancel(self) -> None:
-        """Cancel the call."""
+        """Cancel the scheduled call."""
         self._handle.cancel()
 
 

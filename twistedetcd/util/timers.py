@@ -55,7 +55,7 @@ class TimedCall:
         return self.over is None
 
     def cancel(self) -> None:
-        """Cancel the call."""
+        """Cancel the scheduled call."""
         self._check()
         self.over = AlreadyCancelled
         self._timers.forget()
@@ -150,7 +150,7 @@ class Timers:
         return heap[0][0] if heap else None
 
     def clear(self) -> None:
-        """Drop all calls; they may still be cancelled."""
+        """Drop all scheduled calls; cancelling one afterwards is harmless."""
         self._heap.clear()
 
 

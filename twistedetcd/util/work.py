@@ -46,7 +46,7 @@ class Pace:
         return True
 
     def spend(self, keys: int) -> None:
-        """Charge keys that were read or changed to the budget."""
+        """Deduct the keys that were read or changed from the time slice's work budget."""
         self._left -= keys
 
 

@@ -29,7 +29,7 @@ class Log(Protocol):
     """A text file that receives audit records."""
 
     def write(self, line: str) -> object:
-        """Write one line."""
+        """Append one line to the audit log."""
 
 
 class JSONLines:

@@ -286,7 +286,7 @@ class _KeepAlive:
         self._begun.clear()
 
     def half_closed(self) -> None:
-        """The client will send no more renewals."""
+        """Handle the client's half-close of the keepalive stream."""
         self._half_closed = True
         if not self._begun:
             self._finish()
@@ -296,7 +296,7 @@ class _KeepAlive:
         self._forget()
 
     def writable(self) -> None:
-        """Do nothing: responses are not paced."""
+        """Do nothing: keepalive responses are not subject to backpressure."""
 
 
 class _Renewal:

@@ -55,10 +55,10 @@ class _ImageView:
         return self._image.buckets
 
     def renew(self) -> None:
-        """A snapshot never changes."""
+        """Do nothing, because a database snapshot never changes."""
 
     def close(self) -> None:
-        """The view holds no resources."""
+        """Do nothing, because a snapshot view holds no resources."""
 
 
 @implementer(IBackend)
@@ -82,7 +82,7 @@ class ImageBackend:
     size_in_use_bytes = size_bytes
 
     def close(self) -> None:
-        """The file is closed by its owner."""
+        """Do nothing: the snapshot file is closed by its owner."""
 
 
 def check_there(path: str) -> None:

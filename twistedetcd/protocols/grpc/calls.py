@@ -49,7 +49,7 @@ class Receiver(Protocol):
 
 
 class Client(Protocol):
-    """The client of a call."""
+    """The client connection on which a gRPC call arrived."""
 
     @property
     def common_name(self) -> str | None:
@@ -57,7 +57,7 @@ class Client(Protocol):
 
     @property
     def peer(self) -> object:
-        """Its network address, if it has one."""
+        """The client's network address, if it has one."""
 
 
 class Backlog(Protocol):
@@ -274,7 +274,7 @@ class Call(Stream):
         return self.send_prefixed(flag + len(message).to_bytes(4, "big") + message)
 
     def send_prefixed(self, messages: bytes, count: int = 1) -> int:
-        """Like `send`, for ``count`` messages that already have their `message_prefix`."""
+        """Send ``count`` stream messages that already have their `message_prefix`."""
         if self.done:
             return 0
         self.request.calls.sent += count

@@ -27,7 +27,7 @@ _METHOD_NOT_ALLOWED = b"405"
 
 
 def interpret_timeout(value: bytes) -> float | Refusal:
-    """Return the seconds of a value of `TIMEOUT`."""
+    """Convert a ``grpc-timeout`` header value to seconds."""
     seconds, problem = timeout_seconds(value)
     return Refusal(Code.INTERNAL, problem, _BAD_REQUEST) if problem else seconds
 

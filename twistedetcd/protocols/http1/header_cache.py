@@ -51,7 +51,7 @@ class HeaderCache:
 
 
 class Connection(Protocol):
-    """The connection of a repeated request."""
+    """The HTTP/1.1 connection, as seen by a request served from the header cache."""
 
     def answered(self, answer: bytes, rest: bytes) -> None:
         """Send a response; ``rest`` is the input that followed its request."""
@@ -95,7 +95,7 @@ class Repeated:
         return self._ended
 
     def setResponseCode(self, status: int) -> None:
-        """Set the status."""
+        """Set the HTTP response's status code."""
         self._status = status
 
     def setHeader(self, name: bytes, value: bytes) -> None:

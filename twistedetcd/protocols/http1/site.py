@@ -299,7 +299,7 @@ class Channel(HTTPChannel):
         return bool(self.requests) and self.requests[0].received
 
     def _must_wait(self) -> bool:
-        """Whether further input has to stay in the backlog."""
+        """Whether further HTTP input must stay buffered instead of being parsed."""
         if self.requests and self.requests[0].streams:
             return False  # it is the connection's last request, and paces its own input
         return self._is_full or self._in_flight()

@@ -49,7 +49,7 @@ class CommitNotices:
         self._send(self.along_with(()))
 
     def stop(self) -> None:
-        """Cancel the delayed sending."""
+        """Cancel the timer that sends delayed commit index updates."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -154,7 +154,7 @@ class ReadIndex:
         _fail_reads(asked, LeaderChangedError())
 
     def fail_all(self, error: EtcdError) -> None:
-        """Fail all reads, since the member stops."""
+        """Fail all pending linearizable reads, because the member is stopping."""
         waiting = [read for _, reads in self._confirmed for read in reads] + self._asked + self.arrived
         self._confirmed.clear()
         self._asked, self.arrived = [], []

@@ -64,7 +64,7 @@ class AttributePublisher:
             self._timer.reset(AGAIN_SECONDS)
 
     def stop(self) -> None:
-        """Stop retrying the proposal."""
+        """Stop retrying the proposal that publishes the member's attributes."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()

@@ -48,7 +48,7 @@ class Replaceable(Protocol):
 
 
 class Replacement(Protocol):
-    """A new backend, as `twistedetcd.startup.backend_selection.Replacement`. All methods block."""
+    """The new backend into which defragmentation copies the data. All methods block."""
 
     def open(self) -> IBackend:
         """Create and open the empty backend."""
@@ -193,7 +193,7 @@ class Defragmentation:
             raise DefragmentationError
 
     async def _catch_up(self, engine: IBackend) -> None:
-        """Replay the recorded writes to the copy."""
+        """Replay the writes made during defragmentation into the new backend."""
         self._noted_to = self._pending.written_bytes - self._pending.bytes
         for batch in await self._run_in_writer(self._backend.noted):
             await self._run_in_worker(partial(engine.write, batch))

@@ -35,7 +35,7 @@ class Leaf(NamedTuple):
     flags: int
 
     def encode(self) -> bytes:
-        """Encode the leaf, padded to whole pages."""
+        """Encode a bbolt leaf node, padded to whole pages."""
         pages = _pages(self.size_bytes)
         return leaf_content(self.number, self.elements, self.flags, pages - 1).ljust(
             pages * PAGE_BYTES, b"\0"
@@ -50,7 +50,7 @@ class Branch(NamedTuple):
     elements: list[tuple[bytes, int]]
 
     def encode(self) -> bytes:
-        """Encode the branch, padded to whole pages."""
+        """Encode a bbolt branch node, padded to whole pages."""
         pages = _pages(self.size_bytes)
         content = branch_content(self.number, self.elements, pages - 1)
         return content.ljust(pages * PAGE_BYTES, b"\0")

@@ -175,7 +175,7 @@ class Witness:
 
     @property
     def revision(self) -> int:
-        """The last revision that the witness covers."""
+        """The last revision in the recorded history of the store's changes."""
         return self.base_revision + len(self.changes)
 
     def change(self, revision: int) -> Change | None:

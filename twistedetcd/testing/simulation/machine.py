@@ -108,7 +108,7 @@ class Machine:
         return self.life is not None and self.life.clock.paused
 
     def note(self, text: str) -> None:
-        """Write a line into the transcript."""
+        """Append a line to the simulation's event log."""
         self.world.note(self.name, text)
 
     # Process lifecycle.

@@ -33,7 +33,7 @@ class MalformedClient:
         self._random = caller.world.random("malformed requests")
 
     def run(self, seconds: float) -> None:
-        """Schedule requests for the next ``seconds``."""
+        """Schedule malformed client requests for the next ``seconds``."""
         for number in range(int(seconds / INTERVAL_SECONDS)):
             self._caller.world.clock.callLater(number * INTERVAL_SECONDS, self._send)
 

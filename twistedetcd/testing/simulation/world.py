@@ -51,12 +51,12 @@ class World:
             look(life)
 
     def note(self, who: str, text: str) -> None:
-        """Write a line into the transcript."""
+        """Append a line to the simulation's event log."""
         if self.transcript is not None:
             self.transcript.note(who, text)
 
     def problem(self, who: str, text: str) -> None:
-        """Report a failure that must never happen."""
+        """Report an invariant violation, which fails the simulation."""
         self.note(who, f"PROBLEM: {text}")
         if len(self.problems) < PROBLEMS_MAX:
             self.problems.append(f"{who}: {text}")

@@ -113,7 +113,7 @@ class JSONCall(AdaptedCall):
         return reserve is None or bool(reserve(length))
 
     def _not_encoded(self, failure: Failure) -> None:
-        """Handle encoding interrupted by a disconnect or shutdown."""
+        """Handle a disconnect or shutdown that interrupted the encoding of a response."""
         error = failure.value
         if isinstance(error, EtcdError):
             self.fail(error.code, error.message)
