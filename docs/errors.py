@@ -24,8 +24,9 @@ def rows() -> Iterator[str]:
     for kind in vars(errors).values():
         if inspect.isclass(kind) and issubclass(kind, errors.EtcdError) and kind is not errors.EtcdError:
             when = " ".join(inspect.getdoc(kind).split()).replace("``", "`")
-            text = f"`{kind.message}`" if kind.message else "(names the missing feature)"
-            if type(errors.EtcdError.told(kind.code, kind.message)) is not kind:  # no unique message
+            text = f"`{kind.message}`" if kind.message else "(varies)"
+            is_local = issubclass(kind, errors.UnsentError | errors.UnansweredError)
+            if not is_local and type(errors.EtcdError.told(kind.code, kind.message)) is not kind:
                 when += " The Twisted client raises a plain `EtcdError`."
             yield f"| `{kind.__name__}` | `{kind.code.name}` | {text} | {when} |\n"
 

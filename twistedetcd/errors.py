@@ -10,6 +10,7 @@ Any package may raise these errors, but none may duplicate their messages.  Only
 
 from __future__ import annotations
 
+import builtins
 from enum import IntEnum
 from functools import cache
 
@@ -609,6 +610,38 @@ class ClientClosedError(StoppedError):
     """The application closed the client before or during the call."""
 
     message = "the client was closed"
+
+
+class UnsentError(EtcdError):
+    """No member processed the request, so it was certainly not applied and is safe to retry."""
+
+    code = Code.UNAVAILABLE
+
+
+class UnansweredError(EtcdError):
+    """The request was sent but no response arrived, so it may or may not have been applied."""
+
+    code = Code.UNAVAILABLE
+
+
+class CallTimeoutError(UnansweredError, builtins.TimeoutError):
+    """A call of the asyncio or blocking client timed out.  It is also Python's own ``TimeoutError``."""
+
+    code = Code.DEADLINE_EXCEEDED
+
+
+class LockLostError(SessionExpiredError):
+    """A lock or leadership was lost before the end of its ``with`` block."""
+
+    message = "the lock or leadership was lost before it was released"
+
+
+class WrongThreadError(RuntimeError):
+    """The Twisted client was called from a thread other than the reactor's."""
+
+
+class TLSFileError(Exception):
+    """A certificate or key file cannot be used.  The message names the file."""
 
 
 class InvalidClientAPIVersionError(EtcdError):

@@ -667,23 +667,13 @@ class IEtcdClient(Interface):
     The high-level client API for one cluster: keys, watches, leases, locks and elections.
 
     Results are Deferreds or asynchronous iterables.  A rejected request fails with the `EtcdError` subclass
-    from `twistedetcd.errors` that matches the server's message.  Keys and values are bytes.
+    from `twistedetcd.errors` that matches the server's message.  `EtcdClient` documents the arguments.
     """
 
     channel = Attribute("The underlying `IChannel`, for other RPCs such as auth, membership and maintenance.")
 
     def get(key: bytes, revision: int = 0, serializable: bool = False) -> Deferred[KeyValue | None]:
-        """
-        Read a key.
-
-        Args:
-            key: The key to read.
-            revision: The revision to read at; defaults to the current one.
-            serializable: Read the member's local, possibly stale state instead of making a linearizable read.
-
-        Returns:
-            The key's ``KeyValue``, or ``None`` if the key does not exist.
-        """
+        """Read a key and return its ``KeyValue``, or ``None`` if the key does not exist."""
 
     def range(
         key: bytes,
@@ -693,30 +683,10 @@ class IEtcdClient(Interface):
         keys_only: bool = False,
         serializable: bool = False,
     ) -> Deferred[RangeResponse]:
-        """
-        Read a range of keys in ascending order.  To read a prefix, call ``range(*prefix(b"jobs/"))``.
-
-        Args:
-            key: The start of the range, inclusive.
-            end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
-            revision: The revision to read at; defaults to the current one.
-            limit: Maximum number of keys; 0 for no limit.  The response's ``more`` is set if keys remain.
-            keys_only: Omit the values.
-            serializable: Read the member's local, possibly stale state instead of making a linearizable read.
-        """
+        """Read the keys in [``key``, ``end``) in order.  For a prefix, call ``range(*prefix(b"jobs/"))``."""
 
     def put(key: bytes, value: bytes, lease: int = 0) -> Deferred[int]:
-        """
-        Set the value of a key.
-
-        Args:
-            key: The key to write.
-            value: The new value.
-            lease: The ID of a lease to attach the key to.  The key is deleted when the lease expires.
-
-        Returns:
-            The revision of the write.
-        """
+        """Set a key's value, optionally attaching it to a lease ID, and return the new revision."""
 
     def delete(key: bytes, end: bytes | None = None) -> Deferred[int]:
         """Delete a key, or the range [``key``, ``end``), and return the number of keys deleted."""
@@ -726,41 +696,16 @@ class IEtcdClient(Interface):
         then: Sequence[RequestOp],
         otherwise: Sequence[RequestOp] = (),
     ) -> Deferred[TxnResponse]:
-        """
-        Atomically execute ``then`` if all ``conditions`` hold, or else ``otherwise``.
-
-        All writes share one revision.  Build conditions and operations with `twistedetcd.client.txn`.
-
-        Returns:
-            The response: ``succeeded`` is true if the conditions held; ``responses`` has each result.
-        """
+        """Atomically execute ``then`` if all ``conditions`` hold, or else ``otherwise``."""
 
     def atomically(function: Callable[[Transaction], Awaitable[T] | T]) -> Deferred[T]:
-        """
-        Run a function as an optimistic transaction (software transactional memory).
-
-        The function is rerun from the start if a key that it read is modified before the commit.
-
-        Args:
-            function: Called with a `Transaction`, through which it reads and writes keys.
-
-        Returns:
-            The function's return value.
-        """
+        """Run ``function`` in an optimistic `Transaction`, retrying on conflict, and return its result."""
 
     def compact(revision: int) -> Deferred[None]:
         """Discard the history of all keys before a revision."""
 
     def watch(key: bytes, end: bytes | None = None, revision: int = 0, prev_kv: bool = False) -> Watch:
-        """
-        Watch a key or a range of keys for changes.
-
-        Args:
-            key: The key, or the inclusive start of the range.
-            end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
-            revision: The first revision to report; by default only future changes are reported.
-            prev_kv: Include the previous key-value pair in each event.
-        """
+        """Watch a key, or the range [``key``, ``end``), starting at ``revision`` (by default, now)."""
 
     def mirror(key: bytes, end: bytes | None = None) -> Mirror:
         """Return a `Mirror` of a range: its current contents, then every change, across member failures."""

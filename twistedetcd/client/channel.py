@@ -22,8 +22,15 @@ from twistedetcd.client.balancer import Balancer, Dial, jittered
 from twistedetcd.client.connection import MESSAGE_BYTES_MAX, Call, Connection
 from twistedetcd.client.dialing import Dialer, Target, parse_any_endpoint
 from twistedetcd.client.login import Login
-from twistedetcd.client.retry import Next, UnsentError, after, is_read
-from twistedetcd.errors import ClientClosedError, Code, EtcdError
+from twistedetcd.client.retry import REFUSALS, Next, UnsentError, after, is_read
+from twistedetcd.client.waiting import check_thread
+from twistedetcd.errors import (
+    ClientClosedError,
+    Code,
+    EtcdError,
+    InvalidAuthTokenError,
+    PermissionDeniedError,
+)
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.rpc_pb2 import MemberListRequest
 from twistedetcd.pb.services import METHODS
@@ -43,6 +50,7 @@ UNANSWERED_MAX = 100_000
 DIAL_SECONDS = 5.0
 """Timeout for establishing a connection, including the TLS and HTTP/2 handshakes."""
 MEMBER_LIST = "/etcdserverpb.Cluster/MemberList"
+WATCH = "/etcdserverpb.Watch/Watch"
 HAS_LEADER: Header = (b"hasleader", b"true")
 Ask = Callable[[Connection, list[Header]], Coroutine[Any, Any, Any]]
 
@@ -109,6 +117,14 @@ class _RetryLoop:
         """Abort the RPC with a client-side error."""
         self._ended_with = error
         self._running.cancel()
+
+    def check_token(self, reason: str) -> None:
+        """Raise an error that leads to a new login if a stale token may be why a watch was refused."""
+        kind = type(EtcdError.told(Code.UNKNOWN, reason.rpartition(" desc = ")[2]))
+        # etcd 3.5.1 reports a stale token as a lack of permission.
+        is_stale = REFUSALS.get(kind) is Next.LOG_IN or (kind is PermissionDeniedError and not self._logins)
+        if is_stale and self._channel.login.has_password:
+            raise InvalidAuthTokenError
 
     async def _run(self, ask: Ask) -> Any:
         try:
@@ -225,6 +241,8 @@ class _OpenCall:
             self._call = None
 
     def _take(self, response: Any) -> None:
+        if self._path == WATCH and not self._loop.answered and response.canceled:
+            self._loop.check_token(response.cancel_reason)
         self._loop.answered = True
         self._requests.clear()
         self._received(response)
@@ -243,7 +261,8 @@ class NetworkChannel:
         user: The user name for password authentication; not needed with a client certificate.
         password: The user's password.
         call_seconds: The default RPC timeout.
-        requires_leader: End streaming RPCs when their member has no leader.
+        requires_leader: End streaming RPCs when their member has no leader.  By default only watches end,
+            which would otherwise be silent for as long as their member is partitioned.
         sync_seconds: Interval at which to replace ``endpoints`` with the client URLs from the cluster's
             member list; 0 disables this.
 
@@ -267,7 +286,7 @@ class NetworkChannel:
         user: str = "",
         password: str = "",
         call_seconds: float = CALL_SECONDS,
-        requires_leader: bool = False,
+        requires_leader: bool | None = None,
         sync_seconds: float = 0.0,
     ) -> None:
         self.closed = False
@@ -281,7 +300,7 @@ class NetworkChannel:
         if not self._endpoints:
             raise ValueError("at least one endpoint is required")
         self._call_seconds = call_seconds
-        self._metadata = [HAS_LEADER] if requires_leader else []
+        self._requires_leader = requires_leader
         self._sync_seconds = sync_seconds
         self._syncing: Deferred[None] | None = None
         self._loops: set[_RetryLoop] = set()
@@ -302,14 +321,13 @@ class NetworkChannel:
         check_method(path)
         loop = _RetryLoop(self, path, False, self._call_seconds)
         call = _OpenCall(loop, path, received)
-        # Get a fresh token, as etcd's clients do: a stale one cancels a watch instead of failing the RPC.
-        self.login.forget(self.login.token)
-        call.ended = self._begin(
-            loop, lambda connection, metadata: call.ask(connection, [*metadata, *self._metadata])
-        )
+        requires_leader = path == WATCH if self._requires_leader is None else self._requires_leader
+        more = [HAS_LEADER] if requires_leader else []
+        call.ended = self._begin(loop, lambda connection, metadata: call.ask(connection, [*metadata, *more]))
         return call
 
     def _begin(self, loop: _RetryLoop, ask: Ask) -> Deferred[Any]:
+        check_thread(self.clock)
         if self.closed:
             return fail(ClientClosedError())
         if not len(self.balancer):

@@ -2,23 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+import random
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from typing import Any, TypedDict, TypeVar, Unpack
 
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from zope.interface import implementer
 
+from twistedetcd.client.admin import AdminClient
+from twistedetcd.client.channel import connect as connect_channel
 from twistedetcd.client.election import Election
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.lock import Lock
-from twistedetcd.client.mirror import Mirror
+from twistedetcd.client.mirror import Mirror, Replica
 from twistedetcd.client.prefixed import PrefixedChannel
 from twistedetcd.client.queue import TTL_SECONDS
 from twistedetcd.client.stm import Transaction
 from twistedetcd.client.txn import as_bytes, as_number, check_parts, range_of
-from twistedetcd.client.watch import Watch
+from twistedetcd.client.waiting import check_thread
+from twistedetcd.client.watch import Watch, WatchStream
 from twistedetcd.interfaces import IChannel, IEtcdClient
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import (
@@ -34,6 +38,7 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnResponse,
     WatchCreateRequest,
 )
+from twistedetcd.protocols.tls import TLSOptions
 
 KV = "/etcdserverpb.KV/"
 RANGE, PUT = KV + "Range", KV + "Put"
@@ -41,13 +46,13 @@ RETRY_SECONDS = 0.2
 REVOKE_SECONDS = 1.0
 """Maximum time that closing a client waits for its leases to be revoked."""
 T = TypeVar("T")
-Resource = TypeVar("Resource", bound=Lease | Watch)
+Resource = TypeVar("Resource", bound=Lease | WatchStream | Replica)
 
 
 @implementer(IEtcdClient)
-class EtcdClient:
+class EtcdClient(AdminClient):
     """
-    A client for one etcd cluster.  `IEtcdClient` documents the arguments of its methods in full.
+    A client for one etcd cluster.  Keys and values may be ``str`` (UTF-8) or bytes; results are bytes.
 
     Args:
         channel: The channel to the cluster.
@@ -58,33 +63,48 @@ class EtcdClient:
     """
 
     def __init__(self, channel: IChannel, clock: IReactorTime) -> None:
-        self.channel = IChannel(channel)
+        super().__init__(channel, clock)
         self._get = getattr(channel, "get", None)
         self._put = getattr(channel, "put", None)
         """Fast paths for single-key requests, which only the in-process channel provides."""
-        self._clock: IReactorTime = getattr(channel, "clock", clock)
-        self._resources: dict[Lease | Watch, None] = {}
+        self.jitter: Callable[[], float] = getattr(channel, "jitter", random.random)
+        self._resources: dict[Lease | WatchStream | Replica, None] = {}
         self._parent: EtcdClient | None = None
         """The client from which `prefixed` created this one."""
 
     def _track(self, resource: Resource) -> Resource:
-        """Register a lease or watch so that closing the client stops it."""
+        """Register a lease, watch or mirror so that closing the client stops it."""
         self._resources[resource] = None
         resource.ended.addCallback(lambda _: self._forget(resource))
         if self._parent is not None:
             self._parent._track(resource)
         return resource
 
-    def _forget(self, resource: Lease | Watch) -> None:
+    def _forget(self, resource: Lease | WatchStream | Replica) -> None:
         if isinstance(resource, Lease) and resource.is_revoking:
             resource.revoke().addCallback(lambda _: self._resources.pop(resource, None))
         else:
             self._resources.pop(resource, None)
 
-    def get(self, key: bytes, revision: int = 0, serializable: bool = False) -> Deferred[KeyValue | None]:
-        """Read a key and return its ``KeyValue``, or ``None`` if the key does not exist."""
-        if self._get is not None and not (revision or serializable) and type(key) is bytes:
-            found: Deferred[KeyValue | None] | None = self._get(key)
+    def get(
+        self, key: str | bytes, revision: int = 0, serializable: bool = False
+    ) -> Deferred[KeyValue | None]:
+        """
+        Read a key.
+
+        Args:
+            key: The key to read.
+            revision: The revision to read at; defaults to the current one.
+            serializable: Read the member's local, possibly stale state instead of making a linearizable read.
+
+        Returns:
+            The key's ``KeyValue``, or ``None`` if the key does not exist.
+        """
+        if self._get is not None and not (revision or serializable):
+            check_thread(self.clock)
+            found: Deferred[KeyValue | None] | None = self._get(
+                key if type(key) is bytes else as_bytes(key, "a key")
+            )
             if found is not None:
                 return found
         request = RangeRequest(**range_of(key, None))
@@ -92,18 +112,28 @@ class EtcdClient:
             request.revision = revision
         if serializable:
             request.serializable = True
-        return self.channel.call(RANGE, request).addCallback(_first)
+        return self.call(RANGE, request).addCallback(_first)
 
     def range(
         self,
-        key: bytes,
-        end: bytes | None = None,
+        key: str | bytes,
+        end: str | bytes | None = None,
         revision: int = 0,
         limit: int = 0,
         keys_only: bool = False,
         serializable: bool = False,
     ) -> Deferred[RangeResponse]:
-        """Read the keys in [``key``, ``end``) in order.  For a prefix, call ``range(*prefix(b"jobs/"))``."""
+        """
+        Read a range of keys in ascending order.  To read a prefix, call ``range(*prefix(b"jobs/"))``.
+
+        Args:
+            key: The start of the range, inclusive.
+            end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
+            revision: The revision to read at; defaults to the current one.
+            limit: Maximum number of keys; 0 for no limit.  The response's ``more`` is set if keys remain.
+            keys_only: Omit the values.
+            serializable: Read the member's local, possibly stale state instead of making a linearizable read.
+        """
         request = RangeRequest(
             **range_of(key, end),
             revision=revision,
@@ -111,90 +141,206 @@ class EtcdClient:
             keys_only=keys_only,
             serializable=serializable,
         )
-        return self.channel.call(RANGE, request)
+        return self.call(RANGE, request)
 
-    def put(self, key: bytes, value: bytes, lease: int = 0) -> Deferred[int]:
-        """Set a key's value, optionally attaching it to a lease ID, and return the new revision."""
+    async def scan(
+        self, key: str | bytes, end: str | bytes, revision: int = 0, page_size: int = 1000
+    ) -> AsyncIterator[KeyValue]:
+        """
+        Iterate over the keys in [``key``, ``end``) at one revision, reading ``page_size`` keys at a time.
+
+        Raises:
+            CompactedError: The revision was compacted before the last page was read.
+        """
+        async for page in self._pages(key, end, revision, page_size):
+            for record in page:
+                yield record
+
+    async def _pages(
+        self, key: str | bytes, end: str | bytes, revision: int, size: int
+    ) -> AsyncIterator[Sequence[KeyValue]]:
+        while True:
+            page = await self.range(key, end, revision, size)
+            yield page.kvs
+            if not page.more:
+                return
+            key, revision = page.kvs[-1].key + b"\0", revision if revision > 0 else page.header.revision
+
+    def put(self, key: str | bytes, value: str | bytes, lease: int = 0) -> Deferred[int]:
+        """
+        Set the value of a key.
+
+        Args:
+            key: The key to write.
+            value: The new value.
+            lease: The ID of a lease to attach the key to.  The key is deleted when the lease expires.
+
+        Returns:
+            The revision of the write.
+        """
         key, value = as_bytes(key, "a key"), as_bytes(value, "a value")
         if lease:
             lease = as_number(lease, "a lease")
         if self._put is not None:
+            check_thread(self.clock)
             done: Deferred[int] | None = self._put(key, value, lease)
             if done is not None:
                 return done
         request = PutRequest(key=key, value=value, lease=lease)
-        return self.channel.call(PUT, request).addCallback(_revision)
+        return self.call(PUT, request).addCallback(_revision)
 
-    def delete(self, key: bytes, end: bytes | None = None) -> Deferred[int]:
+    def delete(self, key: str | bytes, end: str | bytes | None = None) -> Deferred[int]:
         """Delete a key, or the range [``key``, ``end``), and return the number of keys deleted."""
         request = DeleteRangeRequest(**range_of(key, end))
-        return self.channel.call(KV + "DeleteRange", request).addCallback(lambda response: response.deleted)
+        return self.call(KV + "DeleteRange", request).addCallback(lambda response: response.deleted)
 
     def txn(
         self, conditions: Sequence[Compare], then: Sequence[RequestOp], otherwise: Sequence[RequestOp] = ()
     ) -> Deferred[TxnResponse]:
-        """Atomically execute ``then`` if all ``conditions`` hold, or else ``otherwise``."""
+        """
+        Atomically execute ``then`` if all ``conditions`` hold, or else ``otherwise``.
+
+        All writes share one revision.  Build conditions and operations with `twistedetcd.client.txn`.
+
+        Returns:
+            The response: ``succeeded`` is true if the conditions held; ``responses`` has each result.
+        """
         check_parts(conditions, then, otherwise)
-        return self.channel.call(KV + "Txn", TxnRequest(compare=conditions, success=then, failure=otherwise))
+        return self.call(KV + "Txn", TxnRequest(compare=conditions, success=then, failure=otherwise))
 
     def atomically(self, function: Callable[[Transaction], Awaitable[T] | T]) -> Deferred[T]:
-        """Run ``function`` in an optimistic `Transaction`, retrying on conflict, and return its result."""
+        """
+        Run a function as an optimistic transaction (software transactional memory).
+
+        The function is rerun from the start if a key that it read is modified before the commit.
+
+        Args:
+            function: Called with a `Transaction`, through which it reads and writes keys.
+
+        Returns:
+            The function's return value.
+        """
         return Deferred.fromCoroutine(Transaction.run(self, function))
 
     def compact(self, revision: int) -> Deferred[None]:
         """Discard the history of all keys before a revision."""
         request = CompactionRequest(revision=revision)
-        return self.channel.call(KV + "Compact", request).addCallback(lambda _: None)
+        return self.call(KV + "Compact", request).addCallback(lambda _: None)
 
-    def watch(self, key: bytes, end: bytes | None = None, revision: int = 0, prev_kv: bool = False) -> Watch:
-        """Watch a key, or the range [``key``, ``end``), starting at ``revision`` (by default, now)."""
+    def watch(
+        self, key: str | bytes, end: str | bytes | None = None, revision: int = 0, prev_kv: bool = False
+    ) -> Watch:
+        """
+        Watch a key or a range of keys for changes.
+
+        Args:
+            key: The key, or the inclusive start of the range.
+            end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
+            revision: The first revision to report; by default only future changes are reported.
+            prev_kv: Include the previous key-value pair in each event.
+        """
         request = WatchCreateRequest(**range_of(key, end), start_revision=revision, prev_kv=prev_kv)
-        return self._track(Watch(self.channel, self._clock, request))
+        watch = Watch(self.channel, self.clock, request)
+        self._track(watch._stream)
+        return watch
 
-    def mirror(self, key: bytes, end: bytes | None = None) -> Mirror:
+    def mirror(self, key: str | bytes, end: str | bytes | None = None) -> Mirror:
         """Return a `Mirror` of a range: its current contents, then every change."""
-        range_of(key, end)  # raises TypeError unless the keys are bytes
-        return Mirror(self, key, end)
+        check_thread(self.clock)
+        return Mirror(self, as_bytes(key, "a key"), None if end is None else as_bytes(end, "a key"))
 
     def lease(self, ttl_seconds: int) -> Deferred[Lease]:
         """Grant a lease and keep it alive in the background."""
-        granting = self.channel.call("/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest(TTL=ttl_seconds))
-        return granting.addCallback(
-            lambda response: self._track(Lease(self.channel, self._clock, response.ID, response.TTL))
-        )
+        check_thread(self.clock)
+        return Deferred.fromCoroutine(self._lease(LeaseGrantRequest(TTL=ttl_seconds)))
 
-    def lock(self, name: bytes, ttl_seconds: int = TTL_SECONDS) -> Lock:
+    async def _lease(self, request: LeaseGrantRequest) -> Lease:
+        for _ in range(2):  # a grant that waited out an outage may have too little time left for a renewal
+            requested_at = self.clock.seconds()
+            granted = await self.call("/etcdserverpb.Lease/LeaseGrant", request)
+            if self.clock.seconds() - requested_at < granted.TTL / 2:
+                break
+        return self._track(Lease(self.channel, self.clock, granted.ID, granted.TTL, requested_at))
+
+    def lock(self, name: str | bytes, ttl_seconds: int = TTL_SECONDS) -> Lock:
         """Return a distributed `Lock`, not yet acquired, that is backed by a lease of ``ttl_seconds``."""
         return Lock(self, as_bytes(name, "a name"), ttl_seconds)
 
-    def election(self, name: bytes, ttl_seconds: int = TTL_SECONDS) -> Election:
+    def election(self, name: str | bytes, ttl_seconds: int = TTL_SECONDS) -> Election:
         """Return an `Election`, used to campaign for leadership under ``name`` or to observe the leader."""
         return Election(self, as_bytes(name, "a name"), ttl_seconds)
 
-    def prefixed(self, start: bytes) -> EtcdClient:
+    def prefixed(self, start: str | bytes) -> EtcdClient:
         """Return a client that transparently prefixes all keys with ``start``.  Close it separately."""
-        child = EtcdClient(PrefixedChannel(self.channel, as_bytes(start, "a prefix")), self._clock)
-        child._parent = self
+        child = EtcdClient(PrefixedChannel(self.channel, as_bytes(start, "a prefix")), self.clock)
+        child._parent, child.jitter = self, self.jitter
         return child
 
     def pause(self) -> Deferred[None]:
         """Wait briefly before retrying an RPC whose outcome is unknown."""
-        return deferLater(self._clock, RETRY_SECONDS)
+        return deferLater(self.clock, RETRY_SECONDS)
 
     def close(self) -> Deferred[None]:
         """Revoke the client's leases, stop its watches, and close the channel."""
+        check_thread(self.clock)
         return Deferred.fromCoroutine(self._close())
+
+    async def __aenter__(self) -> EtcdClient:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *exception: object) -> None:
+        closing = self.close()
+        if kind is not GeneratorExit:  # a coroutine that is being closed may not await
+            await closing
 
     async def _close(self) -> None:
         leases = [resource for resource in self._resources if isinstance(resource, Lease)]
         if leases:
             # Leases that are not revoked in time expire on their own.
             revoking = DeferredList([lease.revoke() for lease in leases], consumeErrors=True)
-            await revoking.addTimeout(REVOKE_SECONDS, self._clock)
+            await revoking.addTimeout(REVOKE_SECONDS, self.clock)
         closing = self.channel.close()
         for resource in list(self._resources):
             resource.stop()
         await closing
+
+
+class ConnectOptions(TypedDict, total=False):
+    """The keyword arguments of `connect`."""
+
+    user: str
+    password: str
+    tls: TLSOptions | None
+    call_seconds: float
+    requires_leader: bool | None
+    sync_seconds: float
+    message_bytes_max: int
+
+
+def connect(
+    endpoints: str | Sequence[str] = "127.0.0.1:2379",
+    *,
+    reactor: Any = None,
+    **options: Unpack[ConnectOptions],
+) -> EtcdClient:
+    """
+    Return a Twisted client for a cluster.  It connects on first use and fails over between endpoints.
+
+    Args:
+        endpoints: ``HOST:PORT`` addresses or URLs, as a list or separated by commas.
+        reactor: The reactor; the global one by default.
+        options: ``user`` and ``password``; ``tls``; the RPC timeout ``call_seconds``; ``sync_seconds``, to
+            refresh the endpoints from the member list; ``requires_leader``; ``message_bytes_max``.
+
+    Raises:
+        ValueError: An endpoint is invalid.
+        TLSFileError: A certificate or key file cannot be loaded.
+    """
+    if reactor is None:
+        from twisted.internet import reactor as installed
+
+        reactor = installed
+    return EtcdClient(connect_channel(reactor, endpoints, **options), reactor)
 
 
 def _first(response: RangeResponse) -> KeyValue | None:

@@ -37,6 +37,8 @@ CHECK_SECONDS_MIN = 0.001
 PING_SECONDS_MIN = 10.0
 """Minimum keepalive ping interval, as in grpc-go.  etcd disconnects clients that ping too often."""
 PREFIX_BYTES = 5
+STREAM_ID_MAX = 2**31 - 1001
+"""A connection is replaced once it has used this stream ID, shortly before HTTP/2's limit."""
 
 
 class Call:
@@ -296,6 +298,8 @@ class Connection(Protocol):
             head = self._header_cache[path] = encode(request_head(path, self.authority, self._scheme))
         more = [*metadata] if seconds is None else [*metadata, timeout(seconds)]
         call.stream = self._http2.open(head + encode(more), call)
+        if call.stream.id >= STREAM_ID_MAX:
+            self._retire("the connection has used up its stream IDs")
         return call
 
     def retire(self) -> None:

@@ -3,43 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from types import TracebackType
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
-from twistedetcd.client.lease import Lease
-from twistedetcd.client.queue import TTL_SECONDS, Place, turn
-from twistedetcd.client.txn import Key, prefix, put
-from twistedetcd.errors import ElectionNotLeaderError
+from twistedetcd.client.queue import TTL_SECONDS, Holder, retrying, turn
+from twistedetcd.client.txn import as_bytes, put
+from twistedetcd.errors import CompactedError, ElectionNotLeaderError
 from twistedetcd.pb.kv_pb2 import KeyValue
-from twistedetcd.pb.rpc_pb2 import RangeRequest
+from twistedetcd.pb.queues import (
+    first_in,
+    prefix_of,
+)
+from twistedetcd.pb.rpc_pb2 import RangeResponse
 
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
 
 
-class Leadership:
-    """
-    The leadership won by `Election.campaign`.  Used with ``async with``, it resigns on exit.
+class Leadership(Holder):
+    """The leadership won by `Election.campaign`.  Used with ``async with``, it resigns on exit."""
 
-    Args:
-        client: The client used for RPCs.
-        place: The leader's position at the head of the candidate queue.
-        lease: The lease attached to the leader's key.
-
-    Attributes:
-        key: The leader's key, which holds the proclaimed value.
-        lease: The leader's lease.  Once `Lease.ended` fires, another candidate may be leader.
-    """
-
-    def __init__(self, client: EtcdClient, place: Place, lease: Lease) -> None:
-        self.key = place.key
-        self.lease = lease
-        self._client = client
-        self._revision = place.revision
-
-    def proclaim(self, value: bytes) -> Deferred[None]:
+    def proclaim(self, value: str | bytes) -> Deferred[None]:
         """
         Publish a new leader value to the election's observers.
 
@@ -49,22 +35,16 @@ class Leadership:
         """
         return Deferred.fromCoroutine(self._proclaim(value))
 
-    async def _proclaim(self, value: bytes) -> None:
-        leads = Key(self.key).create_revision == self._revision
-        if not (await self._client.txn([leads], [put(self.key, value, self.lease.id)])).succeeded:
+    async def _proclaim(self, value: str | bytes) -> None:
+        if not (await self._client.txn([self.guard], [put(self.key, value, self.lease.id)])).succeeded:
             raise ElectionNotLeaderError
 
     def resign(self) -> Deferred[None]:
         """Resign by revoking the lease, so the next candidate becomes leader.  Fails like `Lease.revoke`."""
-        return self.lease.revoke()
+        return self.release()
 
     async def __aenter__(self) -> Leadership:
         return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        await self.lease.__aexit__(kind, error, trace)
 
 
 class Election:
@@ -82,7 +62,7 @@ class Election:
         self._name = name
         self._ttl_seconds = ttl_seconds
 
-    def campaign(self, value: bytes) -> Deferred[Leadership]:
+    def campaign(self, value: str | bytes) -> Deferred[Leadership]:
         """
         Become a candidate and wait to be elected.  Cancel the Deferred to withdraw.
 
@@ -90,12 +70,12 @@ class Election:
             SessionExpiredError: The candidate's lease expired while it was waiting.
             EtcdError: A request failed.
         """
-        return Deferred.fromCoroutine(self._campaign(value))
+        return Deferred.fromCoroutine(self._campaign(as_bytes(value, "a value")))
 
     async def _campaign(self, value: bytes) -> Leadership:
         lease = await self._client.lease(self._ttl_seconds)
         try:
-            place = await lease.during(Deferred.fromCoroutine(turn(self._client, self._name, value, lease)))
+            place = await lease.during(turn(self._client, self._name, value, lease))
         except BaseException:
             lease.give_up()
             raise
@@ -103,31 +83,22 @@ class Election:
 
     def leader(self) -> Deferred[KeyValue | None]:
         """Return the current leader's key and proclaimed value, or ``None`` if there is no leader."""
-        return Deferred.fromCoroutine(self._leader())
+        return self._first().addCallback(lambda found: found.kvs[0] if found.kvs else None)
 
-    async def _leader(self) -> KeyValue | None:
-        key, end = prefix(self._name + b"/")
-        request = RangeRequest(
-            key=key,
-            range_end=end,
-            limit=1,
-            sort_target=RangeRequest.CREATE,
-            sort_order=RangeRequest.ASCEND,
-        )
-        found = await self._client.channel.call("/etcdserverpb.KV/Range", request)
-        self._revision = found.header.revision
-        return found.kvs[0] if found.kvs else None
+    def _first(self) -> Deferred[RangeResponse]:
+        return self._client.call("/etcdserverpb.KV/Range", first_in(self._name))
 
     async def observe(self) -> AsyncIterator[KeyValue]:
         """Yield the current leader's key and value, and again whenever the leader or its value changes."""
         known = None
         while True:
-            leader = await self.leader()
-            if leader is not None and leader != known:
-                known = leader
-                yield leader
-            watch = self._client.watch(*prefix(self._name + b"/"), revision=self._revision + 1)
+            found = await retrying(self._client, self._first)
+            if found.kvs and found.kvs[0] != known:
+                known = found.kvs[0]
+                yield known
+            watch = self._client.watch(*prefix_of(self._name), revision=found.header.revision + 1)
             try:
-                await watch.next()
+                with suppress(CompactedError):  # the next read covers the missed events
+                    await watch.next()
             finally:
                 watch.cancel()

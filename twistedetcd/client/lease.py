@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Coroutine
 from types import TracebackType
 from typing import Any, TypeVar
 
@@ -9,7 +10,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
-from twistedetcd.client.waiting import Waiting
+from twistedetcd.client.waiting import Signal, Waiting, check_thread
 from twistedetcd.errors import EtcdError, LeaseNotFoundError, SessionExpiredError
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest
@@ -19,10 +20,6 @@ ANSWER_SECONDS = 1.0
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
 T = TypeVar("T")
-
-
-def _ignore_not_found(failure: Failure) -> None:
-    failure.trap(LeaseNotFoundError)
 
 
 def _ignore_etcd_error(failure: Failure) -> None:
@@ -42,30 +39,49 @@ class Lease:
         clock: Schedules renewals.
         id: The lease ID.  Pass it to ``put`` to attach a key.
         ttl_seconds: The time after which the lease expires unless renewed.
+        requested_at: When the grant was requested, from which the first TTL counts; by default, now.
 
     Attributes:
-        ended: Fires when the lease is revoked, expires, or `stop` is called.  If renewals fail, the lease is
-            considered expired when its TTL elapses locally, which is no later than on the servers.
-        is_over: Whether ``ended`` has fired.
         is_revoking: Whether a revoke request is in flight.
     """
 
-    def __init__(self, channel: IChannel, clock: IReactorTime, id: int, ttl_seconds: int) -> None:
+    def __init__(
+        self,
+        channel: IChannel,
+        clock: IReactorTime,
+        id: int,
+        ttl_seconds: int,
+        requested_at: float | None = None,
+    ) -> None:
         self.id = id
         self.ttl_seconds = ttl_seconds
-        self.ended: Deferred[None] = Deferred()
-        self.is_over = False
+        self._ended = Signal()
+        self._is_stopped = False
         self._channel = channel
         self._clock = clock
-        self._expires_at = clock.seconds() + ttl_seconds
+        self._expires_at = (clock.seconds() if requested_at is None else requested_at) + ttl_seconds
         self._sent_at: float | None = None
         """The send time of the keepalive request in flight, if there is one."""
         self._call: IOpenCall | None = None
         self._next: IDelayedCall | None = None
-        self._dependents: set[Deferred[Any]] = set()
+        self._dependents: list[Deferred[Any]] = []
         self.is_revoking = False
         self._revoked: Waiting[None] = Waiting()
         self._renew()
+
+    @property
+    def ended(self) -> Deferred[None]:
+        """
+        A new Deferred that fires once the lease is revoked, has expired, or `stop` was called.
+
+        If renewals fail, the lease expires when its TTL elapses locally: no later than on the servers.
+        """
+        return self._ended.wait()
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the lease has ended.  After a stall this is true even before `ended` can fire."""
+        return self._is_stopped or self._clock.seconds() >= self._expires_at
 
     def _renew(self) -> None:
         """Send a keepalive request, and schedule a retry in case no response arrives."""
@@ -89,9 +105,9 @@ class Lease:
         sent_at, self._sent_at = self._sent_at, None
         if sent_at is None:
             return  # unsolicited response
-        if response.TTL <= 0:
+        if response.TTL <= 0 or self.is_over:
             self.stop()
-        elif not self.is_over:
+        else:
             self._expires_at = sent_at + response.TTL
             if self._next is not None:
                 self._next.reset(max(0.0, sent_at + self.ttl_seconds / 3 - self._clock.seconds()))
@@ -103,9 +119,10 @@ class Lease:
 
     def stop(self) -> None:
         """Stop renewing the lease without revoking it.  It expires when its TTL elapses."""
-        if self.is_over:
+        check_thread(self._clock)
+        if self._is_stopped:
             return
-        self.is_over = True
+        self._is_stopped = True
         if self._next is not None and self._next.active():
             self._next.cancel()
         call, self._call = self._call, None
@@ -113,47 +130,59 @@ class Lease:
             call.ended.cancel()
         for doing in list(self._dependents):
             doing.cancel()
-        self.ended.callback(None)
+        self._ended.fire()
 
-    async def during(self, doing: Deferred[T]) -> T:
+    async def during(self, doing: Deferred[T] | Coroutine[Any, Any, T]) -> T:
         """
-        Wait for a Deferred and return its result, cancelling it if the lease is lost first.
+        Wait for a Deferred or coroutine and return its result, cancelling it if the lease is lost first.
 
         Raises:
             SessionExpiredError: The lease expired, or was revoked or stopped, before ``doing`` fired.
         """
-        self._dependents.add(doing)
+        if not isinstance(doing, Deferred):
+            if self.is_over:
+                doing.close()
+                raise SessionExpiredError
+            doing = Deferred.fromCoroutine(doing)
+        if self.is_over:
+            doing.cancel()
+        self._dependents.append(doing)
         try:
-            return await doing
+            result = await doing
         except CancelledError:
             if self.is_over:
                 raise SessionExpiredError from None
             raise
         finally:
-            self._dependents.discard(doing)
+            self._dependents.remove(doing)
+        if self.is_over:  # the work ignored its cancellation, or blocked the reactor
+            raise SessionExpiredError
+        return result
 
     def revoke(self) -> Deferred[None]:
         """
-        Revoke the lease, which deletes all keys attached to it.
+        Revoke the lease, which deletes all keys attached to it.  Cancelling only stops the wait.
 
         Raises:
             EtcdError: The request failed.  The lease is no longer renewed and will expire.
         """
+        check_thread(self._clock)
         if self.is_revoking:
-            return self._revoked.wait()
+            return self._revoked.wait().addErrback(_ignore_etcd_error)  # the first caller sees any failure
         if self.is_over:
+            self.stop()
             return succeed(None)
         self.is_revoking = True
+        revoked = self._revoked.wait()
         revoking = self._channel.call(REVOKE, LeaseRevokeRequest(ID=self.id))
         self.stop()
-        revoking.addCallbacks(lambda _: None, _ignore_not_found)
-        return revoking.addBoth(self._revoke_finished)
+        revoking.addBoth(self._revoke_finished)
+        return revoked
 
-    def _revoke_finished(self, result: Any) -> Any:
-        """Notify waiters that the revoke request finished.  Only the first caller sees any failure."""
+    def _revoke_finished(self, result: object) -> None:
+        failure = result if isinstance(result, Failure) else None
         self.is_revoking = False
-        self._revoked.tell(None)
-        return result
+        self._revoked.tell(None if failure is None or failure.check(LeaseNotFoundError) else failure)
 
     def give_up(self) -> None:
         """Revoke the lease in the background.  If that fails, the lease is left to expire."""

@@ -2,25 +2,77 @@
 
 from __future__ import annotations
 
+from contextvars import ContextVar
+from dataclasses import dataclass
 from types import TracebackType
 from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary
 
 from twisted.internet.defer import Deferred, DeferredLock, succeed
 
 from twistedetcd.client.lease import Lease
-from twistedetcd.client.queue import TTL_SECONDS, key_of, turn
-from twistedetcd.client.txn import Key, prefix, put
+from twistedetcd.client.queue import TTL_SECONDS, Holder, Place, take_if_free, turn
+from twistedetcd.client.waiting import check_thread
 
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
 
 
+class HeldLock(Holder):
+    """
+    One acquisition of a `Lock`.  Its ``guard`` and `release` never apply to another task's acquisition.
+
+    Its ``key`` is empty after `release`.
+    """
+
+    def __init__(self, client: EtcdClient, place: Place, lease: Lease, name: bytes) -> None:
+        super().__init__(client, place, lease)
+        self._name = name
+
+    def _mark_released(self) -> None:
+        super()._mark_released()
+        self.key = b""
+
+    # Earlier releases returned the Lock itself, so programs may use this object to lock again.
+
+    def acquire(self) -> Deferred[HeldLock]:
+        """Wait for the lock again, and make this handle stand for the new acquisition."""
+        return self._again(wait=True).addCallback(lambda _: self)
+
+    def try_acquire(self) -> Deferred[bool]:
+        """Acquire the lock again only if it is free, and return whether that succeeded."""
+        return self._again(wait=False)
+
+    def _again(self, wait: bool) -> Deferred[bool]:
+        def adopt(held: HeldLock | None) -> bool:
+            if held is not None:
+                vars(self).update(vars(held))
+            return held is not None
+
+        lock = Lock(self._client, self._name, self.lease.ttl_seconds)
+        return Deferred.fromCoroutine(lock._acquire(Attempt(), wait)).addCallback(adopt)
+
+    async def __aenter__(self) -> HeldLock:
+        return await self.acquire() if self.is_released else self
+
+
+@dataclass
+class Attempt:
+    """One task's attempt to acquire a lock: its result so far, or else that of the task's previous one."""
+
+    held: HeldLock | None = None
+
+
+_attempts: ContextVar[WeakKeyDictionary[Lock, Attempt]] = ContextVar("attempts")
+"""The running task's latest attempt on each lock.  Child tasks inherit the mapping, so it is copied."""
+
+
 class Lock:
     """
-    A distributed mutex: ``async with client.lock(b"name") as lock``.
+    A distributed mutex: ``async with client.lock("name") as held``.
 
-    The lock is lost if its lease expires, which fires ``lock.lease.ended``.  To write only while the lock is
-    held, use a transaction with the condition ``Key(lock.key).create_revision != 0``.
+    The lock is lost if its lease expires, which fires ``held.lease.ended``.  To write only while the lock is
+    held, use a transaction with the condition ``held.guard``.
 
     Tasks that share one instance exclude each other, as with `twisted.internet.defer.DeferredLock`.
 
@@ -28,100 +80,117 @@ class Lock:
         client: The client used for RPCs.
         name: The lock's name.
         ttl_seconds: The lease TTL, after which the lock is released if its holder dies.
-
-    Attributes:
-        key: The holder's key; empty while this instance does not hold the lock.
-        lease: The lease attached to that key.
     """
 
     def __init__(self, client: EtcdClient, name: bytes, ttl_seconds: int = TTL_SECONDS) -> None:
         self._client = client
         self._name = name
         self._ttl_seconds = ttl_seconds
-        self.key = b""
-        self.lease: Lease | None = None
-        self._local_lock = DeferredLock()  # held from the first RPC until the lock is released
+        self._latest: HeldLock | None = None
+        self._was_superseded = False  # whether a task has taken over from one that lost the lock
+        self._local_lock = DeferredLock()  # tasks queue here, so that only one of them needs a lease
 
-    def acquire(self) -> Deferred[Lock]:
+    @property
+    def held(self) -> HeldLock | None:
+        """The calling task's acquisition, even if lost; otherwise the current one, if there is any."""
+        held = self._own()
+        if held is None or (held.is_released and not held.is_lost):
+            held = self._latest
+        return None if held is None or held.is_released else held
+
+    @property
+    def key(self) -> bytes:
+        """The key of `held`; empty while the lock is not held."""
+        return self.held.key if self.held else b""
+
+    @property
+    def lease(self) -> Lease | None:
+        """The lease of `held`."""
+        return self.held.lease if self.held else None
+
+    def _own(self) -> HeldLock | None:
+        attempts = _attempts.get(None)
+        return attempts[self].held if attempts and self in attempts else None
+
+    def _entered(self) -> HeldLock | None:
+        """Return the acquisition that the end of the calling task's ``with`` block releases."""
+        return self._own() or self._latest
+
+    def _attempt(self) -> Attempt:
+        """Record a new attempt.  This must run in the task or thread that wants the lock."""
+        attempts = WeakKeyDictionary(_attempts.get(None) or {})
+        attempt = attempts[self] = Attempt(self._own())
+        _attempts.set(attempts)
+        return attempt
+
+    def acquire(self) -> Deferred[HeldLock]:
         """
-        Wait until the lock is acquired.  Cancel the Deferred to stop waiting.
+        Wait until the lock is acquired, and return the acquisition.  Cancel the Deferred to stop waiting.
 
         Raises:
             SessionExpiredError: The lease expired while waiting.
             EtcdError: A request failed.
         """
-        return Deferred.fromCoroutine(self._acquire())
-
-    async def _acquire(self) -> Lock:
-        self._forget_lost()
-        await self._local_lock.acquire()
-        try:
-            self.lease = lease = await self._client.lease(self._ttl_seconds)
-            place = await lease.during(Deferred.fromCoroutine(turn(self._client, self._name, b"", lease)))
-        except BaseException:
-            self._abandon()
-            raise
-        self.key = place.key
-        return self
+        check_thread(self._client.clock)
+        return Deferred.fromCoroutine(self._wait(self._attempt()))
 
     def try_acquire(self) -> Deferred[bool]:
         """Acquire the lock only if it has no holder and no waiters, and return whether that succeeded."""
-        return Deferred.fromCoroutine(self._try())
+        check_thread(self._client.clock)
+        return Deferred.fromCoroutine(self._acquire(self._attempt(), wait=False)).addCallback(bool)
 
-    async def _try(self) -> bool:
-        self._forget_lost()
-        if self._local_lock.locked:
-            return False
+    async def _wait(self, attempt: Attempt) -> HeldLock:
+        held = await self._acquire(attempt, wait=True)
+        assert held is not None, "waiting ends with the lock or an error"
+        return held
+
+    async def _acquire(self, attempt: Attempt, wait: bool) -> HeldLock | None:
+        if self._local_lock.locked and not wait:
+            return None
         await self._local_lock.acquire()
+        client, name, place = self._client, self._name, None
         try:
-            self.lease = lease = await self._client.lease(self._ttl_seconds)
-            key = key_of(self._name, lease)
-            taken = await self._client.txn(
-                [Key(*prefix(self._name + b"/")).version == 0], [put(key, b"", lease.id)]
-            )
+            lease = await client.lease(self._ttl_seconds)
         except BaseException:
-            self._abandon()
+            self._admit_next()
             raise
-        if taken.succeeded:
-            self.key = key
+        lease.ended.addCallback(self._admit_next)
+        try:
+            place = await lease.during(
+                turn(client, name, b"", lease) if wait else take_if_free(client, name, lease)
+            )
+        finally:
+            if place is None:
+                lease.give_up()
+        if place is None:
+            return None
+        self._was_superseded |= self._latest is not None and not self._latest.is_released
+        attempt.held = self._latest = HeldLock(client, place, lease, name)
+        return attempt.held
+
+    def _admit_next(self, _: object = None) -> None:
+        if self._local_lock.waiting:  # waiters that all fail immediately would otherwise overflow the stack
+            self._client.clock.callLater(0, self._local_lock.release)
         else:
-            self._abandon()
-        return taken.succeeded
-
-    def _forget_lost(self) -> None:
-        """Reset the local state if the lease expired and the holder never released the lock."""
-        if self.key and self.lease is not None and self.lease.is_over:
-            self._released()
-
-    def _abandon(self) -> None:
-        lease, self.lease = self.lease, None
-        if lease is not None:
-            lease.give_up()
-        self._local_lock.release()
+            self._local_lock.release()
 
     def release(self) -> Deferred[None]:
         """
-        Release the lock.  Does nothing if the lock is not held.
+        Release `held`.  Does nothing if the lock is not held.
 
         Raises:
             EtcdError: The request failed.  The lock is released when its lease expires.
         """
-        lease = self._released()
-        return succeed(None) if lease is None else lease.revoke()
+        return self.held.release() if self.held else succeed(None)
 
-    def _released(self) -> Lease | None:
-        if not self.key:
-            return None
-        lease, self.lease, self.key = self.lease, None, b""
-        self._local_lock.release()
-        return lease
-
-    async def __aenter__(self) -> Lock:
+    async def __aenter__(self) -> HeldLock:
         return await self.acquire()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        lease = self._released()
-        if lease is not None:
-            await lease.__aexit__(kind, error, trace)
+        # The garbage collector closes a coroutine outside its task, where its acquisition is unknown.
+        if kind is GeneratorExit and self._was_superseded:
+            return
+        if held := self._entered():
+            await held.__aexit__(kind, error, trace)

@@ -3,25 +3,34 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from itertools import groupby
+from threading import Lock
+from types import MappingProxyType
 from typing import TYPE_CHECKING
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
 
-from twistedetcd.client.watch import Watch
-from twistedetcd.errors import Code, CompactedError, EtcdError
+from twistedetcd.client.retry import is_transient
+from twistedetcd.client.waiting import Signal, Waiting, check_thread, keeping, when_collected
+from twistedetcd.errors import ClientClosedError, CompactedError, EtcdError, StoppedError
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
 
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
 
+Records = dict[bytes, KeyValue]
+
 
 class Mirror:
     """
-    The contents and changes of a key range: ``async for event in client.mirror(*prefix(b"config/"))``.
+    A local copy of a key range, updated in the background until it is cancelled or no longer referenced.
 
-    Iteration yields a PUT event for each existing key, then every later change.  If events are lost to a
-    compaction while the client is disconnected, the range is read again and the differences are yielded.
-    An application that applies every event to a copy therefore converges on the cluster's state.
+    Iterating is optional.  It yields a PUT event for each existing key, then every later change.  Changes
+    that were compacted during an outage, or made between two loops, are yielded as differences.  An
+    application that applies every event to a copy therefore converges on the cluster's state.
 
     Args:
         client: The client used for RPCs.
@@ -29,74 +38,206 @@ class Mirror:
         end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
 
     Attributes:
-        records: The local copy, mapping each key to its ``KeyValue`` as of the last event yielded.
-        synced: Fires once all initially existing keys have been yielded.
+        records: Maps each key to its ``KeyValue``.  It advances by whole revisions, and during a loop stays
+            at the revision of the event that was yielded last.
     """
 
     def __init__(self, client: EtcdClient, key: bytes, end: bytes | None) -> None:
-        self.records: dict[bytes, KeyValue] = {}
-        self.synced: Deferred[None] = Deferred()
-        self._client = client
-        self._range = (key, end)
-        self._differing: deque[Event] = deque()
-        self._watch: Watch | None = None
-        self._is_over = False
+        self._clock = client.clock
+        self._replica = replica = client._track(Replica(client, key, end))
+        self._reader: AsyncIterator[Event] | None = None
+        self.records = replica.records
+        finalizer = when_collected(self, self._clock, replica.end)
+        replica.ended.addCallback(lambda _: finalizer.detach())
 
-    def __aiter__(self) -> Mirror:
-        return self
+    @property
+    def synced(self) -> Deferred[None]:
+        """Fires once the initial keys are loaded and a running loop has seen them; fails if loading does."""
+        return keeping(self, self._replica.synced.wait())
 
-    async def __anext__(self) -> Event:
-        while not self._is_over:
-            if self._watch is None:
-                await self._read()
-                continue
-            if self._differing:
-                return self._apply(self._differing.popleft())
-            if not self.synced.called:
-                self.synced.callback(None)
-            assert self._watch is not None, "reading the range starts the watch"
-            try:
-                event = await self._watch.next()
-            except CompactedError:
-                self._watch = None
-                continue
-            if event is not None:
-                return self._apply(event)
-        raise StopAsyncIteration
+    @property
+    def ended(self) -> Deferred[None]:
+        """Fires after `cancel`, or fails with the error that stopped the updates."""
+        return self._replica.ended.addCallback(lambda _: self._replica.failure)
 
-    async def _read(self) -> None:
-        """Read the range, queue its differences from the local copy, and watch it; or wait for a retry."""
-        client = self._client
-        try:
-            found = await client.range(*self._range)
-        except EtcdError as error:
-            if not self.synced.called or error.code is not Code.UNAVAILABLE or client.channel.closed:
-                raise
-            await client.pause()
-            return
-        if self._is_over:
-            return
-        current = {record.key: record for record in found.kvs}
-        for key, record in self.records.items():
-            if key not in current:
-                gone = KeyValue(key=key, mod_revision=found.header.revision)
-                self._differing.append(Event(type=Event.DELETE, kv=gone, prev_kv=record))
-        for key, record in current.items():
-            known = self.records.get(key)
-            if known is None or known.mod_revision != record.mod_revision:
-                self._differing.append(Event(type=Event.PUT, kv=record))
-        self._watch = self._client.watch(*self._range, revision=found.header.revision + 1)
-
-    def _apply(self, event: Event) -> Event:
-        """Apply an event to the local copy and return the event."""
-        if event.type == Event.PUT:
-            self.records[event.kv.key] = event.kv
-        else:
-            self.records.pop(event.kv.key, None)
-        return event
+    def copy(self) -> Mapping[bytes, KeyValue]:
+        """Return a read-only copy of the records, or raise the error that stopped them.  Thread-safe."""
+        return self._replica.copy()
 
     def cancel(self) -> None:
-        """Cancel the underlying watch and end the iteration."""
-        self._is_over = True
-        if self._watch is not None:
-            self._watch.cancel()
+        """Stop updating the copy and end the iteration."""
+        check_thread(self._clock)
+        self._replica.end()
+
+    def __aiter__(self) -> AsyncIterator[Event]:
+        check_thread(self._clock)
+        reader = _Reader(self)
+        self._replica.attach()
+        when_collected(reader, self._clock, self._replica.detach)
+        return reader
+
+    async def __anext__(self) -> Event:
+        self._reader = self._reader or aiter(self)
+        return await anext(self._reader)
+
+    async def __aenter__(self) -> Mirror:
+        await self.synced
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        self.cancel()
+
+
+class _Reader(AsyncIterator[Event]):
+    """The iterator of one loop over a mirror.  Python drops it when the loop is left."""
+
+    def __init__(self, mirror: Mirror) -> None:
+        self._mirror = mirror
+
+    async def __anext__(self) -> Event:
+        return await self._mirror._replica.next()
+
+
+class Replica:
+    """The background task of a `Mirror`.  It has no reference to the mirror, which can thus be collected."""
+
+    _log = Logger()
+
+    def __init__(self, client: EtcdClient, key: bytes, end: bytes | None) -> None:
+        self.records: Records = {}
+        self.synced = Signal()
+        self.failure: Failure | None = None
+        self._client = client
+        self._revision = 0
+        self._ended = Signal()
+        self._readers = 0
+        self._events: deque[Event] = deque()  # applied, but not yet yielded
+        self._yielded: Records | None = None  # what readers know, if records has advanced without them
+        self._supply: Waiting[None] = Waiting()
+        self._demand: Waiting[None] = Waiting()
+        self._copy: Mapping[bytes, KeyValue] | None = None
+        self._copy_lock = Lock()
+        self._task = Deferred.fromCoroutine(self._follow(key, end))
+        self._task.addErrback(self._failed)
+
+    @property
+    def ended(self) -> Deferred[None]:
+        """Fires when the updates stop, for any reason."""
+        return self._ended.wait()
+
+    async def _follow(self, key: bytes, end: bytes | None) -> None:
+        client = self._client
+        while True:
+            try:
+                found = await client.range(key, end)
+            except EtcdError as error:
+                if not is_transient(error) or client.channel.closed:
+                    raise
+                if not self._revision:  # report an unreachable cluster to those who wait, and keep trying
+                    self.synced.tell(Failure(error))
+                    self._supply.tell(Failure(error))
+                self._check_running()
+                await client.pause()
+                continue
+            revision, current = found.header.revision, {record.key: record for record in found.kvs}
+            watch = client.watch(key, end, revision + 1)
+            try:
+                await self._apply(revision, list(_differences(self.records, current, revision)))
+                del found, current
+                while events := await watch.batch():
+                    for revision, group in groupby(events, lambda event: event.kv.mod_revision):
+                        await self._apply(revision, list(group))
+            except CompactedError:
+                continue
+            finally:
+                watch.cancel()
+
+    async def _apply(self, revision: int, events: Sequence[Event]) -> None:
+        """Advance to a revision, as soon as a running loop asks for more."""
+        while self._revision and self._readers and not self._supply:
+            await self._demand.wait()
+        if self._readers:
+            self._events += events
+        elif self._yielded is None:
+            self._yielded = dict(self.records)
+        with self._copy_lock:
+            self._revision, self._copy = revision, None
+            for event in events:
+                if event.type == Event.PUT:
+                    self.records[event.kv.key] = event.kv
+                else:
+                    self.records.pop(event.kv.key, None)
+        if not self._supply:
+            self.synced.fire()
+        self._supply.tell(None)
+        self._check_running()
+
+    def _check_running(self) -> None:
+        """Stop if a callback has just ended the mirror: Twisted cannot cancel a coroutine while it runs."""
+        if self._ended.has_fired:
+            raise CancelledError
+
+    def copy(self) -> Mapping[bytes, KeyValue]:
+        """Return the records of one revision, from any thread."""
+        if self.failure is not None:
+            self.failure.raiseException()
+        with self._copy_lock:
+            if self._copy is None:
+                self._copy = MappingProxyType(dict(self.records))
+            return self._copy
+
+    def attach(self) -> None:
+        """Start producing events for a loop, beginning with what earlier loops have not seen."""
+        self._readers += 1
+        if self._yielded is not None:
+            self._events += _differences(self._yielded, self.records, self._revision)
+            self._yielded = None
+
+    def detach(self) -> None:
+        """Continue without a loop that was left."""
+        self._readers -= 1
+        if self._revision:
+            self.synced.fire()
+        self._demand.tell(None)
+
+    async def next(self) -> Event:
+        """Wait for the next event."""
+        while not self._ended.has_fired:
+            if self._events:
+                return self._events.popleft()
+            supplied = self._supply.wait()
+            if self._revision:
+                self.synced.fire()
+            self._demand.tell(None)
+            await supplied
+        if self.failure is not None:
+            self.failure.raiseException()
+        raise StopAsyncIteration
+
+    def _failed(self, failure: Failure) -> None:
+        if not (self._ended.has_fired or self._readers or failure.check(StoppedError)):
+            self._log.warn("etcd mirror stopped updating: {error}", error=failure.value)
+        self.end(failure)
+
+    def stop(self) -> None:
+        """End with `ClientClosedError`.  Called when the client is closed."""
+        self.end(Failure(ClientClosedError()))
+
+    def end(self, failure: Failure | None = None) -> None:
+        """Stop updating, and notify all waiters."""
+        if not self._ended.has_fired:
+            self.failure = failure
+            self._ended.fire()
+            self._task.cancel()
+            self.synced.fire(failure or Failure(CancelledError()))
+            self._supply.tell(None)
+
+
+def _differences(old: Records, new: Records, revision: int) -> Iterator[Event]:
+    """Yield the events that turn ``old`` into ``new``, which is the state at ``revision``."""
+    for key, record in old.items():
+        if key not in new:
+            yield Event(type=Event.DELETE, kv=KeyValue(key=key, mod_revision=revision), prev_kv=record)
+    for key, record in new.items():
+        if key not in old or old[key].mod_revision != record.mod_revision:
+            yield Event(type=Event.PUT, kv=record)

@@ -70,6 +70,8 @@ class PrefixedChannel:
 
     def open(self, path: str, received: Callable[[Any], None]) -> IOpenCall:
         """Start a streaming RPC within the prefix.  See `IChannel.open`."""
+        if self._closed:
+            return _ClosedCall()
         call = self._channel.open(path, lambda response: received(self._strip_prefix(response)))
         return _OpenCall(self, call)
 
@@ -154,3 +156,20 @@ class _OpenCall:
     def send(self, request: Any, lasts: bool = False) -> None:
         """Add the prefix to a request's keys and send it.  See `IOpenCall.send`."""
         self._call.send(self._channel.inside(request), lasts)
+
+
+@implementer(IOpenCall)
+class _ClosedCall:
+    """A streaming RPC that was started after its channel was closed, and has already failed."""
+
+    def __init__(self) -> None:
+        self.ended: Deferred[None] = fail(ClientClosedError())
+
+    def send(self, request: Any, lasts: bool = False) -> None:
+        """Ignore the request, as every RPC that has ended does."""
+
+    def pause(self) -> None:
+        """Do nothing: there are no responses."""
+
+    def resume(self) -> None:
+        """Do nothing: there are no responses."""

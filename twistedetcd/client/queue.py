@@ -8,23 +8,30 @@ create revision holds the lock or is the leader.
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import TracebackType
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from twisted.internet.defer import Deferred
 
 from twistedetcd.client.lease import Lease
-from twistedetcd.client.txn import Key, get, prefix, put
-from twistedetcd.errors import Code, CompactedError, EtcdError, SessionExpiredError
+from twistedetcd.client.retry import is_transient
+from twistedetcd.client.txn import Key, get, put
+from twistedetcd.client.waiting import check_thread
+from twistedetcd.errors import CompactedError, EtcdError, LockLostError, SessionExpiredError
 from twistedetcd.pb.kv_pb2 import Event
-from twistedetcd.pb.rpc_pb2 import RangeRequest, RequestOp
+from twistedetcd.pb.queues import (
+    candidate_key,
+    created_at,
+    last_before,
+    prefix_of,
+)
+from twistedetcd.pb.rpc_pb2 import RequestOp
 
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
 
 TTL_SECONDS = 60
 T = TypeVar("T")
-_UNKNOWN = {Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED}
-"""Status codes that leave an RPC's outcome unknown.  Every step here is idempotent, so it is retried."""
 
 
 class Place(NamedTuple):
@@ -40,9 +47,66 @@ class Place(NamedTuple):
     revision: int
 
 
-def key_of(name: bytes, lease: Lease) -> bytes:
-    """Return a candidate's key: the name, a slash, and the lease ID in hexadecimal."""
-    return name + b"/%x" % lease.id
+class Holder:
+    """
+    One acquisition of a lock, or one term as an election's leader.
+
+    Attributes:
+        key: The holder's key.
+        lease: The lease attached to that key.  Once `Lease.ended` fires, there may be another holder.
+        token: The fencing token: the key's create revision, which is higher for every later holder.
+        guard: A transaction condition that holds only while this acquisition does.
+        is_released: Whether the application has released it.
+    """
+
+    def __init__(self, client: EtcdClient, place: Place, lease: Lease) -> None:
+        self.key, self.token = place
+        self.lease = lease
+        self.guard = created_at(*place)
+        self.is_released = False
+        self._was_lost = False
+        self._client = client
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the acquisition is known to have ended before it was released."""
+        return self._was_lost or (self.lease.is_over and not self.is_released)
+
+    async def verify(self) -> None:
+        """Ask the cluster whether the acquisition still holds, and raise `LockLostError` if not."""
+        client = self._client
+        try:
+            found = await self.lease.during(
+                retrying(client, lambda: client.txn([self.guard], [get(self.guard.key)]))
+            )
+        except SessionExpiredError:
+            raise LockLostError from None
+        if not found.succeeded:
+            self._was_lost = True
+            raise LockLostError
+
+    def release(self) -> Deferred[None]:
+        """Revoke the lease, so the next candidate takes over.  Fails like `Lease.revoke`."""
+        check_thread(self._client.clock)
+        self._mark_released()
+        return self.lease.revoke()
+
+    def _mark_released(self) -> None:
+        self._was_lost = self.is_lost
+        self.is_released = True
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._mark_released()
+        await self.lease.__aexit__(kind, error, trace)
+
+
+async def take_if_free(client: EtcdClient, name: bytes, lease: Lease) -> Place | None:
+    """Join a queue only if it is empty."""
+    key = candidate_key(name, lease.id)
+    taken = await client.txn([Key(*prefix_of(name)).version == 0], [put(key, b"", lease.id)])
+    return Place(key, taken.header.revision) if taken.succeeded else None
 
 
 async def turn(client: EtcdClient, name: bytes, value: bytes, lease: Lease) -> Place:
@@ -53,31 +117,17 @@ async def turn(client: EtcdClient, name: bytes, value: bytes, lease: Lease) -> P
         SessionExpiredError: This candidate's key was deleted.
         EtcdError: A request was rejected.
     """
-    key = key_of(name, lease)
-    joined = await _retry(
+    key = candidate_key(name, lease.id)
+    joined = await retrying(
         client,
-        lambda: client.txn([Key(key).create_revision == 0], [put(key, value, lease.id)], [get(key)]),
+        lambda: client.txn([created_at(key, 0)], [put(key, value, lease.id)], [get(key)]),
     )
     revision = joined.header.revision
     if not joined.succeeded:
         revision = joined.responses[0].response_range.kvs[0].create_revision
-    start, end = prefix(name + b"/")
-    last_before = RangeRequest(
-        key=start,
-        range_end=end,
-        limit=1,
-        max_create_revision=revision - 1,
-        sort_target=RangeRequest.CREATE,
-        sort_order=RangeRequest.DESCEND,
-        keys_only=True,
-    )
+    ahead = RequestOp(request_range=last_before(name, revision))
     while True:
-        found = await _retry(
-            client,
-            lambda: client.txn(
-                [Key(key).create_revision == revision], [RequestOp(request_range=last_before)]
-            ),
-        )
+        found = await retrying(client, lambda: client.txn([created_at(key, revision)], [ahead]))
         if not found.succeeded:
             raise SessionExpiredError
         others = found.responses[0].response_range.kvs
@@ -86,13 +136,13 @@ async def turn(client: EtcdClient, name: bytes, value: bytes, lease: Lease) -> P
         await _wait_for_delete(client, others[0].key, found.header.revision)
 
 
-async def _retry(client: EtcdClient, ask: Callable[[], Deferred[T]]) -> T:
+async def retrying(client: EtcdClient, ask: Callable[[], Deferred[T]]) -> T:
     """Return the result of an idempotent RPC, retrying while the cluster is unavailable or times out."""
     while True:
         try:
             return await ask()
         except EtcdError as error:
-            if error.code not in _UNKNOWN or client.channel.closed:
+            if not is_transient(error) or client.channel.closed:
                 raise
         await client.pause()
 

@@ -24,18 +24,8 @@ from twistedetcd.errors import (
     TooManyRequestsError,
     UserEmptyError,
 )
-
-
-class UnsentError(EtcdError):
-    """No member processed the request, so it was certainly not applied and is safe to retry."""
-
-    code = Code.UNAVAILABLE
-
-
-class UnansweredError(EtcdError):
-    """The request was sent but no response arrived, so it may or may not have been applied."""
-
-    code = Code.UNAVAILABLE
+from twistedetcd.errors import UnansweredError as UnansweredError
+from twistedetcd.errors import UnsentError as UnsentError
 
 
 class Next(Enum):
@@ -120,3 +110,8 @@ def after(error: EtcdError, path: str, reads: bool, has_password: bool) -> Next:
         # With certificate authentication, a plain retry picks up the new auth revision.
         return Next.REPEAT if isinstance(error, AuthOldRevisionError) else Next.FAIL
     return found
+
+
+def is_transient(error: EtcdError) -> bool:
+    """Return whether an error is due to an outage or overload, so an idempotent step can be repeated."""
+    return error.code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED) or isinstance(error, TooManyRequestsError)

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, TypeVar
 
-from twistedetcd.client.txn import Key, delete, put
+from twisted.internet.task import deferLater
+
+from twistedetcd.client.txn import Key, as_bytes, delete, put
+from twistedetcd.errors import CompactedError
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import RequestOp
 
@@ -13,6 +17,9 @@ if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
 
 T = TypeVar("T")
+BACKOFF_SECONDS = 0.005
+"""The longest delay after the first conflict.  It doubles with each further one."""
+BACKOFF_SECONDS_MAX = 1.0
 
 
 class Transaction:
@@ -28,40 +35,69 @@ class Transaction:
     def __init__(self, client: EtcdClient) -> None:
         self._client = client
         self._revision = 0
+        self._is_compacted = False
+        self._backoff_seconds = BACKOFF_SECONDS
         self._read: dict[bytes, KeyValue | None] = {}
         self._written: dict[bytes, bytes | None] = {}
 
     @classmethod
     async def run(cls, client: EtcdClient, function: Callable[[Transaction], Awaitable[T] | T]) -> T:
         """Run ``function`` and commit its writes, retrying if any key that it read has since changed."""
+        transaction = cls(client)
         while True:
-            transaction = cls(client)
-            result = function(transaction)
-            if isinstance(result, Awaitable):
-                result = await result
-            if await transaction._commit():
-                return result
+            with transaction._attempt():
+                result = function(transaction)
+                if isinstance(result, Awaitable):
+                    result = await result
+                if await transaction._commit():
+                    return result
+            transaction = await transaction._restart()
 
-    async def get(self, key: bytes) -> bytes | None:
+    @contextmanager
+    def _attempt(self) -> Iterator[None]:
+        """Treat the compaction of this transaction's revision as a conflict, however it is wrapped."""
+        try:
+            yield
+        except Exception:
+            if not self._is_compacted:
+                raise
+
+    async def _restart(self) -> Transaction:
+        """Back off for a random time, and return the transaction for the next attempt."""
+        await deferLater(self._client.clock, self._backoff_seconds * self._client.jitter())
+        following = type(self)(self._client)
+        following._backoff_seconds = min(2 * self._backoff_seconds, BACKOFF_SECONDS_MAX)
+        return following
+
+    async def get(self, key: str | bytes) -> bytes | None:
         """Return the value of a key, or ``None`` if the key does not exist."""
+        key = as_bytes(key, "a key")
         if key in self._written:
             return self._written[key]
-        if key not in self._read:
-            found = await self._client.range(key, revision=self._revision)
+        while key not in self._read:
+            revision = self._revision
+            try:
+                found = await self._client.range(key, revision=revision)
+            except CompactedError:
+                self._is_compacted = True
+                raise
             self._revision = self._revision or found.header.revision
-            self._read[key] = found.kvs[0] if found.kvs else None
+            if revision or found.header.revision == self._revision:  # a concurrent read may have been first
+                self._read[key] = found.kvs[0] if found.kvs else None
         record = self._read[key]
         return None if record is None else record.value
 
-    def put(self, key: bytes, value: bytes) -> None:
+    def put(self, key: str | bytes, value: str | bytes) -> None:
         """Set a key's value when the transaction commits."""
-        self._written[key] = value
+        self._written[as_bytes(key, "a key")] = as_bytes(value, "a value")
 
-    def delete(self, key: bytes) -> None:
+    def delete(self, key: str | bytes) -> None:
         """Delete a key when the transaction commits."""
-        self._written[key] = None
+        self._written[as_bytes(key, "a key")] = None
 
     async def _commit(self) -> bool:
+        if self._is_compacted:
+            return False
         conditions = [
             Key(key).mod_revision == (0 if record is None else record.mod_revision)
             for key, record in self._read.items()

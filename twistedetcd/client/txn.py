@@ -19,30 +19,31 @@ EVERYTHING = b"\0"
 """The range end that means "no upper bound" in etcd's API."""
 
 
-def prefix(start: bytes) -> tuple[bytes, bytes]:
+def prefix(start: str | bytes) -> tuple[bytes, bytes]:
     """
     Return the range of all keys with a prefix, for use as in ``client.range(*prefix(b"jobs/"))``.
 
     Returns:
         The inclusive start and exclusive end of the range.  The end is empty if there is no upper bound.
     """
-    kept = as_bytes(start, "a prefix").rstrip(b"\xff")
+    start = as_bytes(start, "a prefix")
+    kept = start.rstrip(b"\xff")
     return start or EVERYTHING, kept[:-1] + bytes([kept[-1] + 1]) if kept else b""
 
 
-def as_bytes(value: bytes, what: str) -> bytes:
+def as_bytes(value: str | bytes, what: str) -> bytes:
     """
-    Return a bytes-like argument as bytes.  ``what`` names the argument in error messages.
+    Return an argument as bytes, encoding a string as UTF-8.  ``what`` names the argument in error messages.
 
     Raises:
-        TypeError: The value is a string or otherwise not bytes-like.
+        TypeError: The value is neither a string nor bytes-like.
     """
     if type(value) is bytes:
         return value
     if isinstance(value, str):
-        raise TypeError(f"{what} must be bytes, not str: use {value!r}.encode()")
+        return value.encode()
     if not isinstance(value, bytes | bytearray | memoryview):
-        raise TypeError(f"{what} must be bytes, not {value!r}")
+        raise TypeError(f"{what} must be str or bytes, not {value!r}")
     return bytes(value)
 
 
@@ -60,16 +61,16 @@ def as_number(value: int, what: str) -> int:
     raise TypeError(f"{what} must be a number, not {value!r}: pass {hint}")
 
 
-def range_of(key: bytes, end: bytes | None) -> dict[str, Any]:
+def range_of(key: str | bytes, end: str | bytes | None) -> dict[str, Any]:
     """
     Return the ``key`` and ``range_end`` request fields for a key or a range.
 
     Raises:
-        TypeError: ``key`` or ``end`` is not bytes.
+        TypeError: ``key`` or ``end`` is neither a string nor bytes.
     """
-    as_bytes(key, "a key")
+    key = as_bytes(key, "a key")
     if end is not None:
-        as_bytes(end, "a key")
+        end = as_bytes(end, "a key")
     return {"key": key} if end is None else {"key": key or EVERYTHING, "range_end": end or EVERYTHING}
 
 
@@ -154,7 +155,7 @@ class Key:
         lease: The ID of the key's lease; 0 for none.
     """
 
-    def __init__(self, key: bytes, end: bytes | None = None) -> None:
+    def __init__(self, key: str | bytes, end: str | bytes | None = None) -> None:
         keys = range_of(key, end)
         self.value = _Field(keys, Compare.VALUE, "value")
         self.version = _Field(keys, Compare.VERSION, "version")
@@ -163,17 +164,17 @@ class Key:
         self.lease = _Field(keys, Compare.LEASE, "lease")
 
 
-def put(key: bytes, value: bytes, lease: int = 0) -> RequestOp:
+def put(key: str | bytes, value: str | bytes, lease: int = 0) -> RequestOp:
     """Return a transaction operation that sets a key's value."""
     value, lease = as_bytes(value, "a value"), as_number(lease, "a lease")
     return RequestOp(request_put=PutRequest(**range_of(key, None), value=value, lease=lease))
 
 
-def get(key: bytes, end: bytes | None = None, limit: int = 0) -> RequestOp:
+def get(key: str | bytes, end: str | bytes | None = None, limit: int = 0) -> RequestOp:
     """Return a transaction operation that reads a key or a range."""
     return RequestOp(request_range=RangeRequest(**range_of(key, end), limit=limit))
 
 
-def delete(key: bytes, end: bytes | None = None) -> RequestOp:
+def delete(key: str | bytes, end: str | bytes | None = None) -> RequestOp:
     """Return a transaction operation that deletes a key or a range."""
     return RequestOp(request_delete_range=DeleteRangeRequest(**range_of(key, end)))

@@ -1,11 +1,18 @@
-"""A broadcast notification that fires many Deferreds on one event."""
+"""Helpers for waiting on the reactor: notifications, finalizers and the thread check."""
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
+import weakref
+from collections.abc import Callable
+from functools import partial
+from threading import get_ident
+from typing import Any, Generic, TypeVar
 
 from twisted.internet.defer import Deferred
+from twisted.python import threadable
 from twisted.python.failure import Failure
+
+from twistedetcd.errors import WrongThreadError
 
 T = TypeVar("T")
 
@@ -15,6 +22,9 @@ class Waiting(Generic[T]):
 
     def __init__(self) -> None:
         self._all: list[Deferred[T]] = []
+
+    def __bool__(self) -> bool:
+        return bool(self._all)
 
     def wait(self) -> Deferred[T]:
         """Return a Deferred that fires with the next result passed to `tell`."""
@@ -32,3 +42,56 @@ class Waiting(Generic[T]):
         for waiter in waiters:
             if not waiter.called:  # an earlier waiter's callback may have cancelled it
                 waiter.callback(result)  # a Failure runs the errbacks
+
+
+class Signal(Waiting[None]):
+    """An event that happens once.  Each waiter has its own Deferred, so none can affect another."""
+
+    has_fired = False
+    _failure: Failure | None = None
+
+    def wait(self) -> Deferred[None]:
+        """Return a Deferred that fires with the event, immediately if it has already happened."""
+        self._drop_unused()
+        waiter = super().wait()
+        if self.has_fired:
+            self.tell(self._failure)
+        return waiter
+
+    def _drop_unused(self) -> None:
+        """Drop the last Deferred if it has no callback and no owner, so polling ``called`` leaks nothing."""
+        if self._all:
+            fields = vars(self._all[-1])  # Twisted has renamed the list; under an unknown name, keep it
+            if not fields.get("_callbacks", fields.get("callbacks", True)):
+                reference = weakref.ref(self._all.pop())
+                if (waiter := reference()) is not None:
+                    self._all.append(waiter)
+
+    def fire(self, failure: Failure | None = None) -> None:
+        """Notify present and future waiters.  Only the first call has an effect."""
+        if not self.has_fired:
+            self.has_fired, self._failure = True, failure
+            self.tell(failure)
+
+
+def keeping(owner: object, waiting: Deferred[T]) -> Deferred[T]:
+    """Keep ``owner`` from being garbage-collected until ``waiting`` fires."""
+    return waiting.addBoth(lambda result, _: result, owner)
+
+
+def when_collected(owner: object, clock: Any, release: Callable[[], object]) -> Any:
+    """Schedule ``release`` once ``owner`` is collected, which any thread may do.  Returns the finalizer."""
+    schedule = getattr(clock, "callFromThread", None) or partial(clock.callLater, 0)
+    finalizer = weakref.finalize(owner, schedule, release)
+    finalizer.atexit = False
+    return finalizer
+
+
+def check_thread(clock: Any) -> None:
+    """Raise `WrongThreadError` if ``clock`` is a reactor that is running in another thread."""
+    owner = getattr(clock, "thread_id", threadable.ioThread)
+    if owner != get_ident() and owner is not None and getattr(clock, "running", False) is True:
+        raise WrongThreadError(
+            "the Twisted etcd client was called from outside the reactor thread: "
+            "use reactor.callFromThread, or the thread-safe client in twistedetcd.sync"
+        )

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from inspect import isawaitable
 from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
+from twistedetcd.client.waiting import Signal, check_thread, keeping, when_collected
 from twistedetcd.errors import ClientClosedError, Code, CompactedError, EtcdError
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.kv_pb2 import Event
@@ -33,16 +35,96 @@ class Watch:
     """
     The events of a key range, delivered exactly once and in order: ``async for event in watch``.
 
+    A watch ends with `cancel`, at the end of its ``async with`` block, or once it is no longer referenced.
+
     Args:
         channel: The channel to the cluster.
         clock: Schedules reconnection attempts.
         request: The key range, start revision and options to watch with.
-
-    Attributes:
-        revision: The revision up to which all events were delivered; -1 until the start revision is known.
-        ended: Fires when the watch will receive no more events from the cluster.
-        begun: Fires when a member has created the watch, or when the watch ends before that.
     """
+
+    def __init__(self, channel: IChannel, clock: IReactorTime, request: WatchCreateRequest) -> None:
+        check_thread(clock)
+        self._clock = clock
+        self._stream = WatchStream(channel, clock, request)
+        finalizer = when_collected(self, clock, self._stream.cancel)
+        self.ended.addCallback(lambda _: finalizer.detach())
+
+    @property
+    def revision(self) -> int:
+        """The revision up to which all events were delivered; -1 until the start revision is known."""
+        return self._stream.revision
+
+    @property
+    def begun(self) -> Deferred[None]:
+        """Fires when a member has created the watch, or when the watch ends before that."""
+        return keeping(self, self._stream.begun.wait())
+
+    @property
+    def ended(self) -> Deferred[None]:
+        """Fires when the watch will receive no more events from the cluster."""
+        return self._stream.ended
+
+    async def __aenter__(self) -> Watch:
+        await self.begun
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        self.cancel()
+
+    def __aiter__(self) -> Watch:
+        return self
+
+    async def __anext__(self) -> Event:
+        event = await self.next()
+        if event is None:
+            raise StopAsyncIteration
+        return event
+
+    def next(self) -> Deferred[Event | None]:
+        """
+        Wait for the next event, or return ``None`` after `cancel`.  Only one call may be pending at a time.
+
+        Raises:
+            CompactedError: The next revision was compacted.  Read the keys again and watch from there.
+            EtcdError: The cluster rejected the watch.
+            RuntimeError: Another task is already waiting for the next event.
+        """
+        check_thread(self._clock)
+        return keeping(self, self._stream.next())
+
+    def batch(self) -> Deferred[list[Event]]:
+        """Wait for an event and return all that have arrived, in whole revisions; none after `cancel`."""
+        return self.next().addCallback(lambda first: [] if first is None else [first, *self._stream.drain()])
+
+    def each(self, told: Callable[[Event], Any]) -> Deferred[None]:
+        """
+        Call ``told`` with each event.  If it returns a Deferred or coroutine, wait for that first.
+
+        Returns:
+            A Deferred that fires after `cancel`, or fails with the error from `next` or ``told``.
+        """
+
+        async def consume() -> None:
+            async for event in self:
+                result = told(event)
+                if isawaitable(result):
+                    await result
+
+        return Deferred.fromCoroutine(consume())
+
+    def cancel(self) -> None:
+        """Cancel the watch.  Events that were already received are still delivered."""
+        check_thread(self._clock)
+        self._stream.cancel()
+
+    def stop(self) -> None:
+        """End the watch with `ClientClosedError`."""
+        self._stream.stop()
+
+
+class WatchStream:
+    """The RPC and the buffer of a `Watch`.  It has no reference to the watch, which can thus be collected."""
 
     def __init__(self, channel: IChannel, clock: IReactorTime, request: WatchCreateRequest) -> None:
         self._channel = channel
@@ -50,17 +132,22 @@ class Watch:
         self._request = request
         self._events: deque[Event] = deque()
         self._waiter: Deferred[Event | None] | None = None
-        self.ended: Deferred[None] = Deferred()
+        self._ended = Signal()
         self._call: IOpenCall | None = None
         self._retry: IDelayedCall | None = None
-        self._failures = 0
+        self._pause_seconds = RETRY_SECONDS
         self._failure: Failure | None = None
         self._is_over = False
         self._known = request.start_revision - 1
         """The revision up to which all events have been received from the cluster."""
         self.revision = self._known
-        self.begun: Deferred[None] = Deferred()
+        self.begun = Signal()
         self._begin()
+
+    @property
+    def ended(self) -> Deferred[None]:
+        """Fires when no more events will arrive."""
+        return self._ended.wait()
 
     # The watch stream.
 
@@ -86,12 +173,11 @@ class Watch:
                 message = response.cancel_reason.rpartition(" desc = ")[2]
                 self._fail(Failure(EtcdError.told(Code.PERMISSION_DENIED, message)))
             return
-        self._failures = 0
+        self._pause_seconds = RETRY_SECONDS
         if response.created:
             if self._known < 0:
                 self._known = self.revision = response.header.revision
-            if not self.begun.called:
-                self.begun.callback(None)
+            self.begun.fire()
         elif response.events:
             first, last = response.events[0].kv.mod_revision, response.events[-1].kv.mod_revision
             if not self._known < first <= last:
@@ -122,30 +208,19 @@ class Watch:
         elif self._channel.closed:
             self._fail(Failure(ClientClosedError()))
         else:
-            pause = min(RETRY_SECONDS * 2**self._failures, RETRY_SECONDS_MAX)
-            self._failures += 1
-            self._retry = self._clock.callLater(pause, self._begin)
+            self._retry = self._clock.callLater(self._pause_seconds, self._reopen)
+            self._pause_seconds = min(2 * self._pause_seconds, RETRY_SECONDS_MAX)
+
+    def _reopen(self) -> None:
+        try:
+            self._begin()
+        except Exception:  # the reactor would only log it, and leave the watch silent
+            self._fail(Failure())
 
     # Delivery to the application.
 
-    def __aiter__(self) -> Watch:
-        return self
-
-    async def __anext__(self) -> Event:
-        event = await self.next()
-        if event is None:
-            raise StopAsyncIteration
-        return event
-
     def next(self) -> Deferred[Event | None]:
-        """
-        Wait for the next event, or return ``None`` after `cancel`.  Only one call may be pending at a time.
-
-        Raises:
-            CompactedError: The next revision was compacted.  Read the keys again and watch from there.
-            EtcdError: The cluster rejected the watch.
-            RuntimeError: Another task is already waiting for the next event.
-        """
+        """Wait for the next event; ``None`` after `cancel`."""
         if self._waiter is not None:
             raise RuntimeError("another task is already waiting on this watch: use one watch per task")
         waiter: Deferred[Event | None] = Deferred(self._cancel_waiter)
@@ -156,21 +231,14 @@ class Watch:
     def _cancel_waiter(self, _: object) -> None:
         self._waiter = None
 
-    def each(self, told: Callable[[Event], Any]) -> Deferred[None]:
-        """
-        Call ``told`` with each event.  If it returns a Deferred, wait for that before the next event.
-
-        Returns:
-            A Deferred that fires after `cancel`, or fails with the error from `next` or ``told``.
-        """
-
-        async def consume() -> None:
-            async for event in self:
-                result = told(event)
-                if isinstance(result, Deferred):
-                    await result
-
-        return Deferred.fromCoroutine(consume())
+    def drain(self) -> list[Event]:
+        """Take all buffered events."""
+        events = list(self._events)
+        self._events.clear()
+        if events:
+            self.revision = events[-1].kv.mod_revision
+        self._resume()
+        return events
 
     def _deliver(self) -> None:
         waiter = self._waiter
@@ -181,8 +249,7 @@ class Watch:
             event = self._events.popleft()
             if not self._events or self._events[0].kv.mod_revision != event.kv.mod_revision:
                 self.revision = event.kv.mod_revision
-            if self._call is None and self._retry is None and not self._is_over and self._has_room:
-                self._begin()
+            self._resume()
             waiter.callback(event)
         elif self._is_over:
             self._waiter = None
@@ -191,16 +258,19 @@ class Watch:
             else:
                 waiter.errback(self._failure)
 
-    @property
-    def _has_room(self) -> bool:
-        return len(self._events) <= EVENTS_MAX // 2
+    def _resume(self) -> None:
+        """Reopen a stream that was suspended, once the buffer has drained by half."""
+        is_suspended = self._call is None and self._retry is None and not self._is_over
+        if is_suspended and len(self._events) <= EVENTS_MAX // 2:
+            self._reopen()
 
     def cancel(self) -> None:
         """Cancel the watch.  Events that were already received are still delivered."""
         if not self._is_over:
             self._end()
             # Use a later reactor iteration: Python may be closing the coroutine that awaits the next event.
-            self._clock.callLater(0, self._deliver)
+            if self._waiter is not None:
+                self._clock.callLater(0, self._deliver)
 
     def stop(self) -> None:
         """End the watch with `ClientClosedError`.  Called when the client is closed."""
@@ -218,6 +288,5 @@ class Watch:
             self._retry.cancel()
             self._retry = None
         self._close_stream()
-        if not self.begun.called:
-            self.begun.callback(None)
-        self.ended.callback(None)
+        self.begun.fire()
+        self._ended.fire()

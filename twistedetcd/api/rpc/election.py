@@ -9,12 +9,17 @@ from twisted.internet.defer import CancelledError
 from twistedetcd.api.inprocess import LocalCalls
 from twistedetcd.api.long_running import LongRunningCall, long_running
 from twistedetcd.api.rpc.observe import Observer
-from twistedetcd.api.rpc.queue import TTL_SECONDS, Candidate, created_at, delete_candidate, first_in
+from twistedetcd.api.rpc.queue import TTL_SECONDS, Candidate
 from twistedetcd.errors import (
     ElectionNoLeaderError,
     ElectionNotLeaderError,
     EtcdError,
     MissingLeaderKeyError,
+)
+from twistedetcd.pb.queues import (
+    created_at,
+    delete_candidate,
+    first_in,
 )
 from twistedetcd.pb.rpc_pb2 import PutRequest, RequestOp, TxnRequest, TxnResponse
 from twistedetcd.pb.v3election_pb2 import (

@@ -10,11 +10,14 @@ from zope.interface import implementer
 
 from twistedetcd.api.inprocess import LocalCalls
 from twistedetcd.api.long_running import LongRunningCall
-from twistedetcd.api.rpc.queue import first_in, prefix_of
 from twistedetcd.errors import EtcdError
 from twistedetcd.interfaces import IWatchReceiver
 from twistedetcd.mvcc.events import Batch, Options
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
+from twistedetcd.pb.queues import (
+    first_in,
+    prefix_of,
+)
 from twistedetcd.pb.rpc_pb2 import ResponseHeader
 from twistedetcd.pb.v3election_pb2 import LeaderResponse
 

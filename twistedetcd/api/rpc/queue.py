@@ -12,9 +12,14 @@ from twisted.internet.defer import CancelledError, Deferred
 from twistedetcd.api.inprocess import LocalCalls
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.kv_pb2 import KeyValue
+from twistedetcd.pb.queues import (
+    candidate_key,
+    created_at,
+    delete_candidate,
+    first_in,
+    last_before,
+)
 from twistedetcd.pb.rpc_pb2 import (
-    Compare,
-    DeleteRangeRequest,
     PutRequest,
     RangeRequest,
     RequestOp,
@@ -23,30 +28,6 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 
 TTL_SECONDS = 60  # of the lease granted to a candidate whose client gives none
-
-
-def prefix_of(name: bytes) -> tuple[bytes, bytes]:
-    """Return the key range of the candidates for a lock or election."""
-    return name + b"/", name + b"0"
-
-
-def first_in(name: bytes) -> RangeRequest:
-    """A request for the first candidate in the queue."""
-    key, end = prefix_of(name)
-    return RangeRequest(
-        key=key, range_end=end, sort_target=RangeRequest.CREATE, sort_order=RangeRequest.ASCEND, limit=1
-    )
-
-
-def created_at(key: bytes, revision: int) -> Compare:
-    """Compares a key's create revision; ``revision`` 0 means that the key does not exist."""
-    return Compare(key=key, target=Compare.CREATE, result=Compare.EQUAL, create_revision=revision)
-
-
-def delete_candidate(key: bytes, revision: int) -> TxnRequest:
-    """A request to delete a candidate, but not a later one with the same key."""
-    delete = RequestOp(request_delete_range=DeleteRangeRequest(key=key))
-    return TxnRequest(compare=[created_at(key, revision)], success=[delete])
 
 
 class Candidate:
@@ -64,7 +45,7 @@ class Candidate:
         self._local = local
         self._name = name
         self._lease = lease
-        self.key = prefix_of(name)[0] + b"%x" % lease
+        self.key = candidate_key(name, lease)
         self.revision = 0
         self._waiting: Deferred[None] | None = None
         self._cancelled = False
@@ -94,15 +75,7 @@ class Candidate:
             CancelledError: `cancel` was called.
             EtcdError: The queue could not be read.
         """
-        key, end = prefix_of(self._name)
-        before = RangeRequest(
-            key=key,
-            range_end=end,
-            max_create_revision=self.revision - 1,
-            sort_target=RangeRequest.CREATE,
-            sort_order=RangeRequest.DESCEND,
-            limit=1,
-        )
+        before = last_before(self._name, self.revision)
         while True:
             if self._cancelled:
                 raise CancelledError

@@ -15,16 +15,14 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509.oid import NameOID
 
+from twistedetcd.errors import TLSFileError as TLSFileError
+
 NAME_MAX = 200  # characters of a peer-supplied name to include in a message
 
 _BEGIN_LIST = b"-----BEGIN X509 CRL-----"
 
 _T = TypeVar("_T")
 Key: TypeAlias = RSAPrivateKey | EllipticCurvePrivateKey | Ed25519PrivateKey | Ed448PrivateKey
-
-
-class TLSFileError(Exception):
-    """A TLS file is unusable; the message names the file."""
 
 
 def read_certificates(path: str) -> list[x509.Certificate]:

@@ -1,0 +1,195 @@
+"""The client's methods for membership, maintenance, users and roles."""
+
+from __future__ import annotations
+
+import os
+from hashlib import sha256
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+from typing import Any, Literal
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+
+from twistedetcd.client.txn import range_of
+from twistedetcd.client.waiting import check_thread
+from twistedetcd.errors import Code, EtcdError
+from twistedetcd.interfaces import IChannel
+from twistedetcd.pb import rpc_pb2 as rpc
+from twistedetcd.pb.auth_pb2 import Permission
+
+CLUSTER, MAINTENANCE, AUTH = "/etcdserverpb.Cluster/", "/etcdserverpb.Maintenance/", "/etcdserverpb.Auth/"
+SYNC_BYTES = 4 << 20
+"""A snapshot file is synced at this interval, so that no single fsync blocks the reactor for long."""
+
+
+class AdminClient:
+    """The base of `EtcdClient`: raw RPCs and cluster administration."""
+
+    def __init__(self, channel: IChannel, clock: IReactorTime) -> None:
+        self.channel = IChannel(channel)
+        self.clock: IReactorTime = getattr(channel, "clock", clock)
+
+    def call(self, path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
+        """Make any unary RPC, given its gRPC path, its request message and optionally a timeout."""
+        check_thread(self.clock)
+        return self.channel.call(path, request, seconds)
+
+    def _command(self, path: str, request: Any, seconds: float | None = None) -> Deferred[None]:
+        return self.call(path, request, seconds).addCallback(lambda _: None)
+
+    def snapshot(self, path: str | os.PathLike[str]) -> Deferred[None]:
+        """Save a database snapshot.  The file appears only once it is complete, verified and durable."""
+        check_thread(self.clock)
+        return Deferred.fromCoroutine(self._snapshot(Path(path)))
+
+    async def _snapshot(self, path: Path) -> None:
+        digest, tail = sha256(), b""  # the stream ends with the digest of everything before it
+
+        def write(response: rpc.SnapshotResponse) -> None:
+            nonlocal tail
+            data = tail + response.blob
+            digest.update(data[: -digest.digest_size])
+            tail = data[-digest.digest_size :]
+            if file.write(response.blob) > file.tell() % SYNC_BYTES:
+                os.fsync(file.fileno())
+
+        with NamedTemporaryFile(dir=path.parent, prefix=path.name, suffix=".part", delete=False) as file:
+            try:
+                call = self.channel.open(MAINTENANCE + "Snapshot", write)
+                call.send(rpc.SnapshotRequest())
+                await call.ended
+                if tail != digest.digest():
+                    raise EtcdError.told(Code.DATA_LOSS, "the snapshot does not match its checksum")
+                file.flush()
+                os.fsync(file.fileno())
+                os.replace(file.name, path)
+            except BaseException:
+                os.unlink(file.name)
+                raise
+        directory = os.open(path.parent, os.O_RDONLY)
+        try:
+            os.fsync(directory)
+        finally:
+            os.close(directory)
+
+    def members(self) -> Deferred[list[rpc.Member]]:
+        """Return the cluster's members."""
+        request = rpc.MemberListRequest(linearizable=True)
+        return self.call(CLUSTER + "MemberList", request).addCallback(lambda response: list(response.members))
+
+    def add_member(self, peer_urls: list[str], learner: bool = False) -> Deferred[rpc.Member]:
+        """Add a voting member or a learner, and return it.  Start its process afterwards."""
+        request = rpc.MemberAddRequest(peerURLs=peer_urls, isLearner=learner)
+        return self.call(CLUSTER + "MemberAdd", request).addCallback(lambda response: response.member)
+
+    def update_member(self, member_id: int, peer_urls: list[str]) -> Deferred[None]:
+        """Replace a member's peer URLs."""
+        request = rpc.MemberUpdateRequest(ID=member_id, peerURLs=peer_urls)
+        return self._command(CLUSTER + "MemberUpdate", request)
+
+    def promote_member(self, member_id: int) -> Deferred[None]:
+        """Make a learner that has caught up a voting member."""
+        return self._command(CLUSTER + "MemberPromote", rpc.MemberPromoteRequest(ID=member_id))
+
+    def remove_member(self, member_id: int) -> Deferred[None]:
+        """Remove a member from the cluster."""
+        return self._command(CLUSTER + "MemberRemove", rpc.MemberRemoveRequest(ID=member_id))
+
+    def status(self) -> Deferred[rpc.StatusResponse]:
+        """Return one member's version, leader and database size.  To choose it, connect to it alone."""
+        return self.call(MAINTENANCE + "Status", rpc.StatusRequest())
+
+    def defragment(self, seconds: float = 600.0) -> Deferred[None]:
+        """Defragment one member, waiting up to ``seconds``.  To choose it, connect to it alone."""
+        return self._command(MAINTENANCE + "Defragment", rpc.DefragmentRequest(), seconds)
+
+    def alarms(self) -> Deferred[list[rpc.AlarmMember]]:
+        """Return the active alarms."""
+        request = rpc.AlarmRequest()
+        return self.call(MAINTENANCE + "Alarm", request).addCallback(lambda response: list(response.alarms))
+
+    def disarm(self, alarm: rpc.AlarmMember) -> Deferred[None]:
+        """Clear an alarm that ``alarms()`` returned."""
+        request = rpc.AlarmRequest(action="DEACTIVATE", memberID=alarm.memberID, alarm=alarm.alarm)
+        return self._command(MAINTENANCE + "Alarm", request)
+
+    def enable_auth(self) -> Deferred[None]:
+        """Require authentication.  The user ``root`` must exist and have the role ``root``."""
+        return self._command(AUTH + "AuthEnable", rpc.AuthEnableRequest())
+
+    def disable_auth(self) -> Deferred[None]:
+        """Stop requiring authentication."""
+        return self._command(AUTH + "AuthDisable", rpc.AuthDisableRequest())
+
+    def users(self) -> Deferred[list[str]]:
+        """Return the names of all users."""
+        request = rpc.AuthUserListRequest()
+        return self.call(AUTH + "UserList", request).addCallback(lambda response: list(response.users))
+
+    def add_user(self, user: str, password: str | None) -> Deferred[None]:
+        """Create a user.  If ``password`` is ``None``, the user needs a client certificate."""
+        request = rpc.AuthUserAddRequest(
+            name=user, password=password, options={"no_password": password is None}
+        )
+        return self._command(AUTH + "UserAdd", request)
+
+    def delete_user(self, user: str) -> Deferred[None]:
+        """Delete a user."""
+        return self._command(AUTH + "UserDelete", rpc.AuthUserDeleteRequest(name=user))
+
+    def change_password(self, user: str, password: str) -> Deferred[None]:
+        """Set a user's password."""
+        request = rpc.AuthUserChangePasswordRequest(name=user, password=password)
+        return self._command(AUTH + "UserChangePassword", request)
+
+    def user_roles(self, user: str) -> Deferred[list[str]]:
+        """Return the names of a user's roles."""
+        request = rpc.AuthUserGetRequest(name=user)
+        return self.call(AUTH + "UserGet", request).addCallback(lambda response: list(response.roles))
+
+    def grant_role(self, user: str, role: str) -> Deferred[None]:
+        """Give a role to a user."""
+        return self._command(AUTH + "UserGrantRole", rpc.AuthUserGrantRoleRequest(user=user, role=role))
+
+    def revoke_role(self, user: str, role: str) -> Deferred[None]:
+        """Take a role from a user."""
+        return self._command(AUTH + "UserRevokeRole", rpc.AuthUserRevokeRoleRequest(name=user, role=role))
+
+    def roles(self) -> Deferred[list[str]]:
+        """Return the names of all roles."""
+        request = rpc.AuthRoleListRequest()
+        return self.call(AUTH + "RoleList", request).addCallback(lambda response: list(response.roles))
+
+    def add_role(self, role: str) -> Deferred[None]:
+        """Create a role without permissions."""
+        return self._command(AUTH + "RoleAdd", rpc.AuthRoleAddRequest(name=role))
+
+    def delete_role(self, role: str) -> Deferred[None]:
+        """Delete a role, and take it from all users."""
+        return self._command(AUTH + "RoleDelete", rpc.AuthRoleDeleteRequest(role=role))
+
+    def role_permissions(self, role: str) -> Deferred[list[Permission]]:
+        """Return a role's permissions."""
+        request = rpc.AuthRoleGetRequest(role=role)
+        return self.call(AUTH + "RoleGet", request).addCallback(lambda response: list(response.perm))
+
+    def grant_permission(
+        self,
+        role: str,
+        access: Literal["read", "write", "readwrite"],
+        key: str | bytes,
+        end: str | bytes | None = None,
+    ) -> Deferred[None]:
+        """Give a role access to a key, or to the range [``key``, ``end``).  Namespaces do not apply."""
+        request = rpc.AuthRoleGrantPermissionRequest(
+            name=role, perm=Permission(permType=access.upper(), **range_of(key, end))
+        )
+        return self._command(AUTH + "RoleGrantPermission", request)
+
+    def revoke_permission(
+        self, role: str, key: str | bytes, end: str | bytes | None = None
+    ) -> Deferred[None]:
+        """Remove the permission that a role was granted for exactly this key or range."""
+        request = rpc.AuthRoleRevokePermissionRequest(role=role, **range_of(key, end))
+        return self._command(AUTH + "RoleRevokePermission", request)

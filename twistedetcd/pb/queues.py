@@ -1,0 +1,40 @@
+"""Request builders for the wait queues of locks and elections, shared by the client and the server."""
+
+from twistedetcd.pb.rpc_pb2 import Compare, DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest
+
+
+def prefix_of(name: bytes) -> tuple[bytes, bytes]:
+    """Return the key range of the candidates for a lock or election."""
+    return name + b"/", name + b"0"
+
+
+def first_in(name: bytes) -> RangeRequest:
+    """A request for the first candidate in the queue."""
+    key, end = prefix_of(name)
+    return RangeRequest(
+        key=key, range_end=end, sort_target=RangeRequest.CREATE, sort_order=RangeRequest.ASCEND, limit=1
+    )
+
+
+def created_at(key: bytes, revision: int) -> Compare:
+    """Compares a key's create revision; ``revision`` 0 means that the key does not exist."""
+    return Compare(key=key, target=Compare.CREATE, result=Compare.EQUAL, create_revision=revision)
+
+
+def delete_candidate(key: bytes, revision: int) -> TxnRequest:
+    """A request to delete a candidate, but not a later one with the same key."""
+    delete = RequestOp(request_delete_range=DeleteRangeRequest(key=key))
+    return TxnRequest(compare=[created_at(key, revision)], success=[delete])
+
+
+def candidate_key(name: bytes, lease: int) -> bytes:
+    """Return a candidate's key: the name, a slash, and the lease ID in hexadecimal."""
+    return name + b"/%x" % lease
+
+
+def last_before(name: bytes, revision: int) -> RangeRequest:
+    """A request for the candidate directly ahead of the one created at ``revision``."""
+    request = first_in(name)
+    request.sort_order = RangeRequest.DESCEND
+    request.max_create_revision = revision - 1
+    return request
