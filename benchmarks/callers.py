@@ -122,7 +122,31 @@ def etcd3(address: str, seconds: float) -> None:
     import etcd3 as package  # type: ignore[import-not-found]
 
     host, _, port = address.rpartition(":")
-    client = package.client(host=host, port=int(port))
+    _threaded_rates(seconds, package.client(host=host, port=int(port)))
+
+
+def aio(address: str, seconds: float) -> None:
+    """Benchmark this package's asyncio client."""
+    import asyncio
+
+    from twistedetcd.aio import connect
+
+    async def main() -> None:
+        async with connect(address) as client:
+            await _rates(seconds, client, lambda calls: asyncio.gather(*calls))
+
+    asyncio.run(main())
+
+
+def sync(address: str, seconds: float) -> None:
+    """Benchmark this package's blocking client, with one thread per concurrent call."""
+    from twistedetcd.sync import connect
+
+    with connect(address) as client:
+        _threaded_rates(seconds, client)
+
+
+def _threaded_rates(seconds: float, client: Any) -> None:
     client.put(KEY, VALUE)
     rates = []
     for call in (lambda: client.get(KEY), lambda: client.put(KEY, VALUE)):
@@ -148,4 +172,6 @@ if __name__ == "__main__":
     if client == "in process":
         ours(address, float(seconds), in_process=True)
     else:
-        {"twistedetcd": ours, "aetcd": aetcd, "etcd3": etcd3}[client](address, float(seconds))
+        clients: dict[str, Callable[[str, float], None]] = {"aio": aio, "aetcd": aetcd, "sync": sync}
+        clients |= {"etcd3": etcd3, "twistedetcd": ours}
+        clients[client](address, float(seconds))

@@ -41,7 +41,7 @@ def measure_clients(
         seconds: Duration of each workload.
         tell: Receives progress messages.
     """
-    pythons = {"twistedetcd": sys.executable, "in process": sys.executable}
+    pythons = dict.fromkeys(("twistedetcd", "in process", "aio", "sync"), sys.executable)
     for name, needs in OTHERS.items():
         home = directory / name
         venv.create(home, with_pip=True)

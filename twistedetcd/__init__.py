@@ -1,9 +1,49 @@
-"""An etcd v3.6-compatible server on Twisted: Raft-replicated, MVCC, gRPC."""
+"""
+An etcd v3.6-compatible server and client on Twisted.
+
+Twisted programs use ``connect``, and ``EtcdService`` with a ``Config``.  Other programs use ``connect`` and
+``serve`` from `twistedetcd.aio` or `twistedetcd.sync`.  Each name is imported on first use.
+"""
 
 import sys
+from importlib import import_module
+from typing import TYPE_CHECKING
 
 from twistedetcd._moved import AliasFinder
 
 __version__ = "0.2.0"
+__all__ = []  # extended below, so that pydoctor documents each name in its own module
+__all__ += ["Config", "EtcdClient", "EtcdService", "Key", "TLSOptions", "aio", "connect", "errors"]
+__all__ += ["prefix", "sync", "txn"]
 
 sys.meta_path.insert(0, AliasFinder())
+
+if TYPE_CHECKING:
+    from twistedetcd import aio, errors, sync
+    from twistedetcd.client import txn
+    from twistedetcd.client.client import EtcdClient, connect
+    from twistedetcd.client.txn import Key, prefix
+    from twistedetcd.config import Config
+    from twistedetcd.protocols.tls import TLSOptions
+    from twistedetcd.service import EtcdService
+else:
+    _MODULES = {"aio": "aio", "errors": "errors", "sync": "sync", "txn": "client.txn"}
+    _HOMES = {
+        "Config": "config",
+        "EtcdClient": "client.client",
+        "EtcdService": "service",
+        "Key": "client.txn",
+        "TLSOptions": "protocols.tls",
+        "connect": "client.client",
+        "prefix": "client.txn",
+    }
+
+    def __getattr__(name):
+        if name in _MODULES:
+            return import_module(f"{__name__}.{_MODULES[name]}")
+        if name in _HOMES:
+            return getattr(import_module(f"{__name__}.{_HOMES[name]}"), name)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+    def __dir__():
+        return sorted({*globals(), *__all__})

@@ -10,6 +10,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
+from twistedetcd.client.retry import is_transient
 from twistedetcd.client.waiting import Signal, Waiting, check_thread
 from twistedetcd.errors import EtcdError, LeaseNotFoundError, SessionExpiredError
 from twistedetcd.interfaces import IChannel, IOpenCall
@@ -17,6 +18,8 @@ from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 
 ANSWER_SECONDS = 1.0
 """Time to wait for a keepalive response before retrying."""
+RETRY_SECONDS = 5.0
+"""A revocation that is interrupted within this time is retried once, with this timeout."""
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
 T = TypeVar("T")
@@ -174,10 +177,19 @@ class Lease:
             return succeed(None)
         self.is_revoking = True
         revoked = self._revoked.wait()
-        revoking = self._channel.call(REVOKE, LeaseRevokeRequest(ID=self.id))
+        revoking = Deferred.fromCoroutine(self._revoke())
         self.stop()
         revoking.addBoth(self._revoke_finished)
         return revoked
+
+    async def _revoke(self) -> None:
+        request, began = LeaseRevokeRequest(ID=self.id), self._clock.seconds()
+        try:
+            await self._channel.call(REVOKE, request)
+        except EtcdError as error:
+            if not is_transient(error) or self._clock.seconds() - began > RETRY_SECONDS:
+                raise
+            await self._channel.call(REVOKE, request, RETRY_SECONDS)  # revoking twice is harmless
 
     def _revoke_finished(self, result: object) -> None:
         failure = result if isinstance(result, Failure) else None

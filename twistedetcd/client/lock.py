@@ -112,9 +112,12 @@ class Lock:
         attempts = _attempts.get(None)
         return attempts[self].held if attempts and self in attempts else None
 
-    def _entered(self) -> HeldLock | None:
+    def _entered(self, kind: type[BaseException] | None) -> HeldLock | None:
         """Return the acquisition that the end of the calling task's ``with`` block releases."""
-        return self._own() or self._latest
+        own = self._own()
+        if own is None and kind is GeneratorExit and self._was_superseded:
+            return None  # the garbage collector closes a coroutine outside its task, so the owner is unknown
+        return own or self._latest
 
     def _attempt(self) -> Attempt:
         """Record a new attempt.  This must run in the task or thread that wants the lock."""
@@ -189,8 +192,5 @@ class Lock:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        # The garbage collector closes a coroutine outside its task, where its acquisition is unknown.
-        if kind is GeneratorExit and self._was_superseded:
-            return
-        if held := self._entered():
+        if held := self._entered(kind):
             await held.__aexit__(kind, error, trace)

@@ -105,7 +105,8 @@ class Replica:
 
     def __init__(self, client: EtcdClient, key: bytes, end: bytes | None) -> None:
         self.records: Records = {}
-        self.synced = Signal()
+        self.loaded = Signal()
+        self.synced = Signal()  # loaded, and seen by a running loop
         self.failure: Failure | None = None
         self._client = client
         self._revision = 0
@@ -134,8 +135,8 @@ class Replica:
                 if not is_transient(error) or client.channel.closed:
                     raise
                 if not self._revision:  # report an unreachable cluster to those who wait, and keep trying
-                    self.synced.tell(Failure(error))
-                    self._supply.tell(Failure(error))
+                    for waiting in (self.loaded, self.synced, self._supply):
+                        waiting.tell(Failure(error))
                 self._check_running()
                 await client.pause()
                 continue
@@ -170,6 +171,7 @@ class Replica:
         if not self._supply:
             self.synced.fire()
         self._supply.tell(None)
+        self.loaded.fire()
         self._check_running()
 
     def _check_running(self) -> None:
@@ -229,7 +231,8 @@ class Replica:
             self.failure = failure
             self._ended.fire()
             self._task.cancel()
-            self.synced.fire(failure or Failure(CancelledError()))
+            for signal in (self.loaded, self.synced):
+                signal.fire(failure or Failure(StoppedError("the mirror was cancelled before it was loaded")))
             self._supply.tell(None)
 
 

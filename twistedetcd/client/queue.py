@@ -74,11 +74,9 @@ class Holder:
 
     async def verify(self) -> None:
         """Ask the cluster whether the acquisition still holds, and raise `LockLostError` if not."""
-        client = self._client
         try:
-            found = await self.lease.during(
-                retrying(client, lambda: client.txn([self.guard], [get(self.guard.key)]))
-            )
+            # Without a range, etcd would evaluate the condition on the member's possibly stale state.
+            found = await self.lease.during(self._client.txn([self.guard], [get(self.guard.key)]))
         except SessionExpiredError:
             raise LockLostError from None
         if not found.succeeded:

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal, NamedTuple
+from os import PathLike
+from typing import Any, Literal, NamedTuple, Unpack
 from urllib.parse import urlsplit
 
 from twistedetcd.config.checks import check
@@ -16,6 +17,7 @@ from twistedetcd.config.file import FILE_KEYS, ReadFile, read_file_settings
 from twistedetcd.config.flagtable import FLAGS, ROTATION, SUPPORTED, Flag, Value
 from twistedetcd.config.gates import FEATURE_GATES
 from twistedetcd.config.manual import ETCD_VERSION, help_text, plugins_text, version_text
+from twistedetcd.config.options import Options, as_flags
 from twistedetcd.config.settings import Setting, did_you_mean, quoted, read_value, variable
 from twistedetcd.config.tokens import SignedTokenOptions, parse_auth_token
 from twistedetcd.errors import ConfigError, UsageError
@@ -181,6 +183,23 @@ class Config:
     feature_gates: tuple[str, ...]
     warnings: tuple[str, ...]
     config_file: str = field(default="", compare=False)
+
+    @staticmethod
+    def from_options(**options: Unpack[Options]) -> Config:
+        """
+        Build a configuration from flag names with underscores, ignoring environment variables.
+
+        Raises:
+            ConfigError: An option is unknown or invalid, exactly as its flag would be.
+        """
+        return parse(as_flags(options), {}, open)
+
+    @staticmethod
+    def from_file(path: str | PathLike[str]) -> Config:
+        """Read a YAML configuration file, as ``--config-file`` does, or raise `ConfigError`."""
+        if not path:
+            raise ConfigError("the path of the configuration file is empty")
+        return parse(as_flags({"config_file": path}), {}, open)
 
     @property
     def tick_seconds(self) -> float:

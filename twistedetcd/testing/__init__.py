@@ -1,7 +1,7 @@
 """
 Test support for twistedetcd, its plugins and the applications that use it.
 
-- ``cluster``, ``fixtures``: an in-memory cluster for application tests;
+- ``server``, ``cluster``, ``fixtures``: a real member and an in-memory cluster for application tests;
 - ``applier``, ``backend``, ``wal``, ``files``, ``snapshotter``, ``peertransport``, ``channel``: conformance
   suites;
 - ``simulated_files``, ``memory_wal``, ``memory_snapshots``, ``network``, ``memorynet``, ``peers``, ``clock``:

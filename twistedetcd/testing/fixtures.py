@@ -1,5 +1,5 @@
 """
-The ``etcd_cluster`` pytest fixture, registered through an entry point.
+The ``etcd_server`` and ``etcd_cluster`` pytest fixtures, registered through an entry point.
 
 Imports are lazy because pytest loads this module wherever twistedetcd is installed.
 """
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
+    from twistedetcd.sync import Member
     from twistedetcd.testing.cluster import SimulatedCluster
 
 
@@ -33,3 +34,12 @@ def etcd_cluster() -> Iterator[Any]:
     yield make
     for cluster in made:
         cluster.close()
+
+
+@pytest.fixture
+def etcd_server() -> Iterator[Member]:
+    """Provide a real, empty member with a ``url`` for any client or subprocess, and a blocking ``client``."""
+    from twistedetcd.testing.server import temporary_member
+
+    with temporary_member() as member:
+        yield member

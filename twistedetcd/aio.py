@@ -1,0 +1,431 @@
+"""
+The asyncio client and embedded member::
+
+    async with aio.connect("127.0.0.1:2379") as client:
+        await client.put("greeting", "hello")
+
+A client works in any event loop, and in several.  Cancelling a task cancels its call, so `asyncio.timeout`
+applies to everything.  A cancelled write may still take effect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import (
+    AsyncGenerator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Mapping,
+    Sequence,
+)
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Any, Concatenate, NamedTuple, ParamSpec, Self, TypeVar, Unpack
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from twistedetcd.bridge import handles
+from twistedetcd.bridge.session import Embedded, PerProcess, open_session
+from twistedetcd.bridge.thread import Job, ReactorThread
+from twistedetcd.client import election, lock, stm
+from twistedetcd.client.client import ConnectOptions, EtcdClient
+from twistedetcd.client.queue import TTL_SECONDS, Holder
+from twistedetcd.config import Config
+from twistedetcd.config.options import Options
+from twistedetcd.errors import EtcdError, SessionExpiredError
+from twistedetcd.pb.kv_pb2 import Event, KeyValue
+
+__all__ = ["Client", "Election", "HeldLock", "Leadership", "Lease", "Lock", "Member", "Mirror", "Stream"]
+__all__ += ["Transaction", "Watch", "connect", "serve"]
+
+T = TypeVar("T")
+H = TypeVar("H", bound=Holder)
+P = ParamSpec("P")
+
+
+def _wake(futures: list[asyncio.Future[None]]) -> None:
+    for future in futures:
+        if not future.done():
+            future.set_result(None)
+
+
+def _wake_loop(loop: asyncio.AbstractEventLoop, futures: list[asyncio.Future[None]]) -> None:
+    with suppress(RuntimeError):  # the loop is closed, so nothing is waiting
+        loop.call_soon_threadsafe(_wake, futures)
+
+
+async def _wait(job: Job[T]) -> T:
+    """Run a job, mapping cancellation in both directions."""
+    loop = asyncio.get_running_loop()
+    done = loop.create_future()
+    try:
+        job.start(partial(job.thread.collect, _wake_loop, loop, done))
+        await done
+    except BaseException:
+        job.cancel()
+        raise
+    try:
+        return job.result()
+    except CancelledError:
+        raise asyncio.CancelledError from None
+
+
+async def _convert(job: Job[Any], convert: Callable[[Any], T]) -> T:
+    return convert(await _wait(job))
+
+
+async def _join(thread: ReactorThread) -> None:
+    await asyncio.wrap_future(thread.finished)
+    thread.join()
+
+
+def _method(
+    method: Callable[Concatenate[EtcdClient, P], Deferred[T]],
+) -> Callable[Concatenate[Client, P], Coroutine[Any, Any, T]]:
+    """Adapt a method of the Twisted client."""
+
+    async def call(self: Client, /, *arguments: P.args, **keywords: P.kwargs) -> T:
+        thread, client, _ = self._session()
+        return await _wait(Job(thread, partial(method, client, *arguments, **keywords)))
+
+    handles.document(call, method)
+    return call
+
+
+class Stream(handles.BaseStream[T]):
+    """An asynchronous iterator that loses nothing when a wait is cancelled."""
+
+    async def next(self) -> T | None:
+        """Wait for the next item, or return ``None`` at the end."""
+        item = self._take()
+        while item is None and await _wait(self._fill()):
+            item = self._take()
+        return item
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        item = await self.next()
+        if item is None:
+            raise StopAsyncIteration
+        return item
+
+
+class Watch(handles.BaseWatch, Stream[Event]):
+    """
+    The events of a key range, exactly once and in order.  Raises `CompactedError` if some are gone.
+
+    It ends with ``cancel()``, at the end of its ``async with`` block, or once it is no longer referenced.
+    """
+
+    async def __aenter__(self) -> Self:
+        await _wait(self._begun())
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        self.cancel()
+
+
+class Mirror(handles.BaseMirror):
+    """A local copy of a key range.  Iterating is optional, and yields the existing keys, then all changes."""
+
+    @property
+    def records(self) -> Mapping[bytes, KeyValue]:
+        """The keys at one revision.  Raises the error that stopped the updates, if any."""
+        if (records := self._records()) is None:
+            raise RuntimeError("the mirror is not loaded: use async with, or await wait_synced() first")
+        return records
+
+    async def wait_synced(self) -> None:
+        """Wait until the initial keys are loaded."""
+        await _wait(self._sync())
+
+    def __aiter__(self) -> Stream[Event]:
+        return Stream(self._events())
+
+    async def __aenter__(self) -> Self:
+        await self.wait_synced()
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        self.cancel()
+
+
+class Lease(handles.BaseLease):
+    """A lease that is kept alive in the background.  Pass its ``id`` to ``put``.  Its block revokes it."""
+
+    async def revoke(self) -> None:
+        """Revoke the lease, which deletes all keys attached to it."""
+        if not self.is_over:
+            await _wait(Job(self._thread, self._lease.revoke))
+
+    async def wait_ended(self) -> None:
+        """Wait until the lease is revoked or has expired."""
+        if not self.is_over:
+            await _wait(Job(self._thread, lambda: self._lease.ended))
+
+    async def during(self, work: Awaitable[T]) -> T:
+        """Return the result of ``work``, or cancel it and raise `SessionExpiredError` if the lease ends."""
+        task = asyncio.ensure_future(work)
+        if self.is_over:
+            task.cancel()
+        ended = asyncio.ensure_future(self.wait_ended())
+        try:
+            await asyncio.wait([task, ended], return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            task.cancel()
+            ended.cancel()
+            await asyncio.wait([task, ended])
+        if self.is_over:
+            raise SessionExpiredError from (None if task.cancelled() else task.exception())
+        return task.result()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *exception: object) -> None:
+        try:
+            await self.revoke()
+        except EtcdError:
+            if kind is None:  # the block's own exception takes precedence
+                raise
+
+
+class _Holder(handles.BaseHolder[H]):
+    @property
+    def lease(self) -> Lease:
+        """The lease of the acquisition.  Once it ends, there may be another holder."""
+        return Lease(self._thread, self._holder.lease)
+
+    async def release(self) -> None:
+        """Let the next candidate take over.  This never affects a later acquisition."""
+        await _wait(Job(self._thread, self._holder.release))
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *exception: object) -> None:
+        if kind is None:
+            await _wait(Job(self._thread, self._verify_and_release))
+        else:
+            with suppress(EtcdError):  # the block's own exception takes precedence
+                await _wait(self._release_briefly())
+
+
+class HeldLock(_Holder[lock.HeldLock]):
+    """One acquisition of a lock, with its ``key``, fencing ``token`` and transaction ``guard``."""
+
+
+class Leadership(_Holder[election.Leadership]):
+    """One term as leader, with its ``key``, ``token`` and ``guard``.  Its block ends like that of a lock."""
+
+    async def proclaim(self, value: str | bytes) -> None:
+        """Publish a new value to the observers, or raise `ElectionNotLeaderError`."""
+        await _wait(Job(self._thread, partial(self._holder.proclaim, value)))
+
+    async def resign(self) -> None:
+        """Let the next candidate become leader."""
+        await self.release()
+
+
+class Lock(handles.BaseLock):
+    """A distributed mutex that tasks may share.  Leaving its block raises `LockLostError` if it was lost."""
+
+    @property
+    def held(self) -> HeldLock | None:
+        """The calling task's acquisition, even if lost; otherwise the current one, if there is any."""
+        held = self._lock().held
+        return None if held is None else HeldLock(self._session().thread, held)
+
+    def acquire(self) -> Coroutine[Any, Any, HeldLock]:
+        """Wait until the lock is acquired, and return the acquisition."""
+        # The attempt belongs to the calling task, even if asyncio.wait_for runs it in another one.
+        return _convert(self._acquire(), partial(HeldLock, self._session().thread))
+
+    def try_acquire(self) -> Coroutine[Any, Any, bool]:
+        """Acquire the lock only if it has no holder and no waiters, and return whether that succeeded."""
+        return _convert(self._try_acquire(), bool)
+
+    async def release(self) -> None:
+        """Release `held`.  Does nothing if the lock is not held."""
+        if held := self.held:
+            await held.release()
+
+    async def __aenter__(self) -> HeldLock:
+        return await self.acquire()
+
+    async def __aexit__(self, kind: type[BaseException] | None, *exception: object) -> None:
+        if held := self._lock()._entered(kind):
+            await HeldLock(self._session().thread, held).__aexit__(kind)
+
+
+class Election(handles.BaseElection):
+    """A named leader election, which a client can campaign in or observe."""
+
+    async def campaign(self, value: str | bytes) -> Leadership:
+        """Become a candidate that publishes ``value``, and wait to be elected."""
+        return Leadership(self._session().thread, await _wait(self._campaign(value)))
+
+    async def leader(self) -> KeyValue | None:
+        """Return the current leader's key and value, or ``None`` if there is no leader."""
+        return await _wait(Job(self._session().thread, self._election().leader))
+
+    def observe(self) -> Stream[KeyValue]:
+        """Yield the current leader's key and value, and again whenever either changes."""
+        return Stream(self._observe())
+
+
+class Transaction(handles.BaseTransaction):
+    """The reads and writes of a function passed to `Client.atomically`.  All reads see one revision."""
+
+    async def get(self, key: str | bytes) -> bytes | None:
+        """Return the value of a key, or ``None`` if the key does not exist."""
+        return await _wait(Job(self._thread, partial(self._transaction.get, key)))
+
+
+class Client(handles.BaseClient):
+    """An asyncio etcd client; see `connect`.  Keys and values may be ``str`` or bytes; results are bytes."""
+
+    get = _method(EtcdClient.get)
+    range = _method(EtcdClient.range)
+    put = _method(EtcdClient.put)
+    delete = _method(EtcdClient.delete)
+    txn = _method(EtcdClient.txn)
+    compact = _method(EtcdClient.compact)
+    call = _method(EtcdClient.call)
+    snapshot = _method(EtcdClient.snapshot)
+    members = _method(EtcdClient.members)
+    add_member = _method(EtcdClient.add_member)
+    update_member = _method(EtcdClient.update_member)
+    promote_member = _method(EtcdClient.promote_member)
+    remove_member = _method(EtcdClient.remove_member)
+    status = _method(EtcdClient.status)
+    defragment = _method(EtcdClient.defragment)
+    alarms = _method(EtcdClient.alarms)
+    disarm = _method(EtcdClient.disarm)
+    enable_auth = _method(EtcdClient.enable_auth)
+    disable_auth = _method(EtcdClient.disable_auth)
+    users = _method(EtcdClient.users)
+    add_user = _method(EtcdClient.add_user)
+    delete_user = _method(EtcdClient.delete_user)
+    change_password = _method(EtcdClient.change_password)
+    user_roles = _method(EtcdClient.user_roles)
+    grant_role = _method(EtcdClient.grant_role)
+    revoke_role = _method(EtcdClient.revoke_role)
+    roles = _method(EtcdClient.roles)
+    add_role = _method(EtcdClient.add_role)
+    delete_role = _method(EtcdClient.delete_role)
+    role_permissions = _method(EtcdClient.role_permissions)
+    grant_permission = _method(EtcdClient.grant_permission)
+    revoke_permission = _method(EtcdClient.revoke_permission)
+
+    def scan(
+        self, key: str | bytes, end: str | bytes, revision: int = 0, page_size: int = 1000
+    ) -> Stream[KeyValue]:
+        """Iterate over the keys in [``key``, ``end``) at one revision, reading ``page_size`` at a time."""
+        thread, client, _ = self._session()
+        return Stream(handles.Feed(thread, client._pages(key, end, revision, page_size)))
+
+    async def atomically(self, function: Callable[[Transaction], Awaitable[T] | T]) -> T:
+        """Run ``function`` in an optimistic `Transaction`, retrying on conflict, and return its result."""
+        thread, client, _ = self._session()
+        transaction = stm.Transaction(client)
+        while True:
+            with transaction._attempt():
+                result = function(Transaction(thread, transaction))
+                if isinstance(result, Awaitable):
+                    result = await result
+                if await _wait(Job(thread, transaction._commit)):
+                    return result
+            transaction = await _wait(Job(thread, transaction._restart))
+
+    def watch(
+        self, key: str | bytes, end: str | bytes | None = None, revision: int = 0, prev_kv: bool = False
+    ) -> Watch:
+        """
+        Watch a key, or the range [``key``, ``end``), from ``revision``.  ``prev_kv`` adds previous values.
+
+        Without a revision, the watch starts when a member accepts it, which ``async with`` waits for.
+        """
+        return Watch(self._session(), key, end, revision, prev_kv)
+
+    def mirror(self, key: str | bytes, end: str | bytes | None = None) -> Mirror:
+        """Return a local copy of a key, or of the range [``key``, ``end``), that stays up to date."""
+        return Mirror(self._session, key, end)
+
+    async def lease(self, ttl_seconds: int) -> Lease:
+        """Grant a lease and keep it alive in the background."""
+        thread, client, _ = self._session()
+        granting = Job(thread, partial(client.lease, ttl_seconds), lambda lease: lease.give_up())
+        return Lease(thread, await _wait(granting))
+
+    def lock(self, name: str | bytes, ttl_seconds: int = TTL_SECONDS) -> Lock:
+        """Return a distributed `Lock`, not yet acquired, that is backed by a lease of ``ttl_seconds``."""
+        return Lock(self._session, name, ttl_seconds)
+
+    def election(self, name: str | bytes, ttl_seconds: int = TTL_SECONDS) -> Election:
+        """Return an `Election`, used to campaign for leadership under ``name`` or to observe the leader."""
+        return Election(self._session, name, ttl_seconds)
+
+    async def close(self) -> None:
+        """Revoke the client's leases, stop its watches and disconnect.  Closing again does nothing."""
+        thread, client, owns_thread = self._session()
+        if owns_thread:
+            thread.stop(client.close)
+            await _join(thread)
+        elif not client.channel.closed:
+            await _wait(Job(thread, client.close))
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
+
+
+def connect(endpoints: str | Sequence[str] = "127.0.0.1:2379", **options: Unpack[ConnectOptions]) -> Client:
+    """
+    Return a client that connects on first use.  Close it, or use ``async with``, to stop its thread.
+
+    Args:
+        endpoints: ``HOST:PORT`` addresses or URLs, as a list or separated by commas.
+        options: ``user`` and ``password``; ``tls``; the RPC timeout ``call_seconds``; ``sync_seconds``, to
+            refresh the endpoints from the member list; ``requires_leader``; ``message_bytes_max``.
+    """
+    return Client(PerProcess(partial(open_session, endpoints, options)))
+
+
+class Member(NamedTuple):
+    """An embedded member: its in-process ``client``, which has every permission, and its client ``urls``."""
+
+    client: Client
+    urls: tuple[str, ...]
+
+    @property
+    def url(self) -> str:
+        """The first client URL."""
+        return self.urls[0]
+
+
+@asynccontextmanager
+async def serve(config: Config | None = None, **options: Unpack[Options]) -> AsyncGenerator[Member, None]:
+    """
+    Run a member in a background thread for the duration of an ``async with`` block.
+
+    Args:
+        config: The member's configuration, instead of ``options``.
+        options: Flag names with underscores, such as ``data_dir="mine"``.
+
+    Raises:
+        ConfigError: An option is invalid.
+        MemberError: The member could not start, or had to stop during the block.
+    """
+    member = Embedded(config, options)
+    try:
+        yield Member(Client(await _wait(member.start())), member.urls)
+    finally:
+        if not member.thread.is_inherited:
+            member.stop()
+            await _join(member.thread)

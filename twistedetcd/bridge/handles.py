@@ -1,0 +1,316 @@
+"""Base classes for the handles of ``aio`` and ``sync``.  They build jobs; the subclasses wait for them."""
+
+from __future__ import annotations
+
+import inspect
+import weakref
+from collections import deque
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import cache, update_wrapper
+from typing import Any, Generic, Self, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from twistedetcd.bridge.session import PerProcess, Session
+from twistedetcd.bridge.thread import Job, ReactorThread
+from twistedetcd.client.channel import CALL_SECONDS
+from twistedetcd.client.client import REVOKE_SECONDS
+from twistedetcd.client.election import Leadership
+from twistedetcd.client.lease import Lease
+from twistedetcd.client.lock import HeldLock
+from twistedetcd.client.mirror import Mirror
+from twistedetcd.client.queue import Holder
+from twistedetcd.client.stm import Transaction
+from twistedetcd.client.txn import range_of
+from twistedetcd.client.waiting import Waiting
+from twistedetcd.client.watch import Watch
+from twistedetcd.errors import CallTimeoutError, EtcdError, LockLostError
+from twistedetcd.pb.kv_pb2 import Event, KeyValue
+
+T = TypeVar("T")
+H = TypeVar("H", bound=Holder)
+
+
+def document(wrapper: Any, method: Any) -> None:
+    """Give a wrapper the name, docstring and signature of a Twisted client's method, without the Deferred."""
+    update_wrapper(wrapper, method, ("__name__", "__doc__"))
+    signature = inspect.signature(method)
+    result = signature.return_annotation.removeprefix("Deferred[").removesuffix("]")
+    wrapper.__signature__ = signature.replace(return_annotation=result)
+
+
+class Feed(Generic[T]):
+    """
+    Moves batches from an iterator in the reactor's thread to a queue that other threads take from.
+
+    Items never travel as a job's result, so a cancelled or timed-out wait loses none.
+    """
+
+    def __init__(self, thread: ReactorThread, batches: AsyncIterator[Sequence[T]]) -> None:
+        self.thread = thread
+        self.items: deque[T] = deque()
+        self._batches: AsyncIterator[Sequence[T]] | None = batches
+        self._reading: Deferred[None] | None = None
+        self._failure: Failure | None = None
+        self._waiting: Waiting[None] = Waiting()
+
+    async def fill(self) -> bool:
+        """Wait until there are items and return true, or return false at the end."""
+        while not self.items and self._batches is not None:
+            filled = self._waiting.wait()
+            if self._reading is None:
+                self._reading = Deferred.fromCoroutine(self._read(self._batches))
+                self._reading.addBoth(self._was_read)
+            await filled
+        if self._failure is not None and not self.items:
+            self._failure.raiseException()
+        return self._batches is not None or bool(self.items)
+
+    async def _read(self, batches: AsyncIterator[Sequence[T]]) -> None:
+        try:
+            self.items += await anext(batches)
+        except StopAsyncIteration:
+            self._batches = None
+
+    def _was_read(self, failure: Failure | None) -> None:
+        self._reading = None
+        if failure is not None and self._batches is not None:
+            self._batches, self._failure = None, failure
+        self._waiting.tell(None)
+
+    def close(self) -> None:
+        """Drop the iterator, cancelling any read in flight."""
+        self._batches = None
+        if self._reading is not None:
+            self._reading.cancel()
+
+
+async def _singly(source: Callable[[], AsyncIterable[T]]) -> AsyncIterator[Sequence[T]]:
+    async for item in source():
+        yield [item]
+
+
+async def _batches(watch: Callable[[], Watch]) -> AsyncIterator[Sequence[Event]]:
+    while events := await watch().batch():
+        yield events
+
+
+def _started(thread: ReactorThread, create: Callable[[], T]) -> Callable[[], T]:
+    """Create an object in the reactor's thread without waiting, and return a getter for use there."""
+    get = cache(create)
+
+    def start() -> None:
+        with suppress(EtcdError, TypeError, ValueError):  # not cached, so the first use raises it again
+            get()
+
+    thread.submit(start)
+    return get
+
+
+class BaseStream(Generic[T]):
+    """The consumer of a `Feed`, which is closed once the consumer is no longer referenced."""
+
+    def __init__(self, feed: Feed[T]) -> None:
+        self._feed = feed
+        weakref.finalize(self, feed.thread.submit, feed.close).atexit = False
+
+    def _take(self) -> T | None:
+        try:
+            return self._feed.items.popleft()
+        except IndexError:
+            return None
+
+    def _fill(self) -> Job[bool]:
+        return Job(self._feed.thread, self._feed.fill)
+
+
+class BaseWatch(BaseStream[Event]):
+    """A watch in a background thread."""
+
+    def __init__(
+        self, session: Session, key: str | bytes, end: str | bytes | None, revision: int, prev_kv: bool
+    ) -> None:
+        range_of(key, end)  # raises TypeError in the caller's thread
+        self._watch = watch = _started(
+            session.thread, lambda: session.client.watch(key, end, revision, prev_kv)
+        )
+        super().__init__(Feed(session.thread, _batches(watch)))
+
+    def _begun(self) -> Job[None]:
+        def timed_out(result: object, seconds: float) -> None:
+            self.cancel()
+            raise CallTimeoutError(f"no member accepted the watch within {seconds:g} s")
+
+        thread = self._feed.thread
+        return Job(thread, lambda: self._watch().begun.addTimeout(CALL_SECONDS, thread.reactor, timed_out))
+
+    def cancel(self) -> None:
+        """Cancel the watch.  Events that were already received are still delivered."""
+        self._feed.thread.submit(lambda: self._watch().cancel())
+
+
+class _Mirrored:
+    """One process's instance of a mirror."""
+
+    def __init__(self, session: Session, key: str | bytes, end: str | bytes | None) -> None:
+        self.thread = session.thread
+        self.get = _started(session.thread, lambda: session.client.mirror(key, end))
+        self.synced: Mirror | None = None
+        self.events: deque[Event] = deque()  # shared by successive loops, so that leaving one loses nothing
+
+    async def sync(self) -> None:
+        await self.get()._replica.loaded.wait()
+        self.synced = self.get()
+
+
+class BaseMirror:
+    """A mirror in a background thread."""
+
+    def __init__(self, session: PerProcess[Session], key: str | bytes, end: str | bytes | None) -> None:
+        range_of(key, end)  # raises TypeError in the caller's thread
+        self._state = PerProcess(lambda: _Mirrored(session(), key, end))
+
+    def _records(self) -> Mapping[bytes, KeyValue] | None:
+        mirror = self._state().synced
+        return None if mirror is None else mirror.copy()
+
+    def _sync(self) -> Job[None]:
+        return Job(self._state().thread, self._state().sync)
+
+    def _events(self) -> Feed[Event]:
+        state = self._state()
+
+        async def events() -> AsyncIterator[Sequence[Event]]:
+            reader = aiter(state.get())
+            await state.sync()
+            async for event in reader:
+                yield [event]
+
+        feed = Feed(state.thread, events())
+        feed.items = state.events
+        return feed
+
+    def cancel(self) -> None:
+        """Stop updating the copy and end the iteration."""
+        state = self._state()
+        state.thread.submit(lambda: state.get().cancel())
+
+
+class BaseLease:
+    """A lease in a background thread."""
+
+    def __init__(self, thread: ReactorThread, lease: Lease) -> None:
+        self.id = lease.id
+        self.ttl_seconds = lease.ttl_seconds
+        self._thread = thread
+        self._lease = lease
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the lease was revoked or has expired."""
+        return self._lease.is_over
+
+
+class BaseHolder(Generic[H]):
+    """An acquisition of a lock or election in a background thread."""
+
+    def __init__(self, thread: ReactorThread, holder: H) -> None:
+        self.key = holder.key
+        self.token = holder.token
+        self.guard = holder.guard
+        self._thread = thread
+        self._holder = holder
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the acquisition is known to have ended before it was released."""
+        return self._holder.is_lost
+
+    def _release_briefly(self) -> Job[None]:
+        """Release, but stop waiting soon, so that an outage cannot hold up an exception or a cancellation."""
+        clock = self._thread.reactor
+        return Job(
+            self._thread, lambda: self._holder.release().addTimeout(REVOKE_SECONDS, clock, lambda *_: None)
+        )
+
+    async def _verify_and_release(self) -> None:
+        holder = self._holder
+        if holder.is_released:
+            if holder.is_lost:
+                raise LockLostError
+            return
+        try:
+            await holder.verify()
+        except BaseException:
+            _abandon(holder)
+            raise
+        await holder.release()
+
+
+def _abandon(holder: Holder | None) -> None:
+    if holder is not None:
+        holder._mark_released()
+        holder.lease.give_up()
+
+
+class BaseLock:
+    """A lock in a background thread."""
+
+    def __init__(self, session: PerProcess[Session], name: str | bytes, ttl_seconds: int) -> None:
+        self._session = session
+        self._lock = PerProcess(lambda: session().client.lock(name, ttl_seconds))
+
+    def _acquire(self) -> Job[HeldLock]:
+        lock = self._lock()
+        attempt = lock._attempt()
+        return Job(self._session().thread, lambda: lock._wait(attempt), _abandon)
+
+    def _try_acquire(self) -> Job[HeldLock | None]:
+        lock = self._lock()
+        attempt = lock._attempt()
+        return Job(self._session().thread, lambda: lock._acquire(attempt, wait=False), _abandon)
+
+
+class BaseElection:
+    """An election in a background thread."""
+
+    def __init__(self, session: PerProcess[Session], name: str | bytes, ttl_seconds: int) -> None:
+        self._session = session
+        self._election = PerProcess(lambda: session().client.election(name, ttl_seconds))
+
+    def _campaign(self, value: str | bytes) -> Job[Leadership]:
+        election = self._election()
+        return Job(self._session().thread, lambda: election.campaign(value), _abandon)
+
+    def _observe(self) -> Feed[KeyValue]:
+        return Feed(self._session().thread, _singly(self._election().observe))
+
+
+class BaseTransaction:
+    """One attempt at an optimistic transaction.  The application's function runs in the caller's thread."""
+
+    def __init__(self, thread: ReactorThread, transaction: Transaction) -> None:
+        self._thread = thread
+        self._transaction = transaction
+
+    def put(self, key: str | bytes, value: str | bytes) -> None:
+        """Set a key's value when the transaction commits."""
+        self._transaction.put(key, value)
+
+    def delete(self, key: str | bytes) -> None:
+        """Delete a key when the transaction commits."""
+        self._transaction.delete(key)
+
+
+class BaseClient:
+    """A client in a background thread."""
+
+    def __init__(self, session: PerProcess[Session]) -> None:
+        self._session = session
+
+    def prefixed(self, start: str | bytes) -> Self:
+        """Return a client that transparently prefixes all keys with ``start``.  It closes with this one."""
+        parent = self._session
+        return type(self)(PerProcess(lambda: Session(parent().thread, parent().client.prefixed(start))))

@@ -1,0 +1,93 @@
+"""A client or an embedded member in a background thread, and their replacement after a fork."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from threading import RLock
+from typing import Generic, NamedTuple, TypeVar
+
+from twisted.python.failure import Failure
+
+from twistedetcd.bridge.thread import Job, ReactorThread
+from twistedetcd.client.client import ConnectOptions, EtcdClient, connect
+from twistedetcd.config import Config
+from twistedetcd.config.options import Options
+
+T = TypeVar("T")
+
+
+class PerProcess(Generic[T]):
+    """A value that is created now, and again on first use in each forked child."""
+
+    def __init__(self, create: Callable[[], T]) -> None:
+        self._create = create
+        # A child keeps its parent's value, so that no finalizer touches their shared connections.
+        self._values = {os.getpid(): create()}
+        self._locks: dict[int, RLock] = {}  # a lock that is held during a fork is never released in the child
+
+    def __call__(self) -> T:
+        pid = os.getpid()
+        if pid not in self._values:
+            with self._locks.setdefault(pid, RLock()):
+                if pid not in self._values:
+                    self._values[pid] = self._create()
+        return self._values[pid]
+
+
+class Session(NamedTuple):
+    """A Twisted client, the thread that it runs in, and whether closing the client stops that thread."""
+
+    thread: ReactorThread
+    client: EtcdClient
+    owns_thread: bool = False
+
+
+def open_session(endpoints: str | Sequence[str], options: ConnectOptions) -> Session:
+    """Create a network client with a thread of its own."""
+    thread = ReactorThread()
+    try:
+        return Session(thread, connect(endpoints, reactor=thread.reactor, **options), owns_thread=True)
+    except BaseException:
+        thread.stop()
+        raise
+
+
+class Embedded:
+    """A member with a thread of its own.  ``urls`` are its client URLs, once it is ready."""
+
+    def __init__(self, config: Config | None, options: Options) -> None:
+        from twistedetcd.service import EtcdService  # programs that only connect do not load the server
+
+        if config is not None and options:
+            raise TypeError("pass either a Config or options, not both")
+        config = config or Config.from_options(**options)
+        self.urls: tuple[str, ...] = ()
+        self.thread = ReactorThread()
+        self._failure: Failure | None = None
+        self._service = EtcdService(config, self.thread.reactor, on_fatal=self._failed)
+
+    def _failed(self, failure: Failure) -> None:
+        if self.urls:  # a failure to start is raised by the start itself
+            self._failure = failure
+
+    def start(self) -> Job[PerProcess[Session]]:
+        """Return the job that starts the member.  A forked child's session reaches it over the network."""
+        return Job(self.thread, self._start)
+
+    async def _start(self) -> PerProcess[Session]:
+        self._service.startService()
+        await self._service.ready
+        self.urls = self._service.client_urls
+        local = Session(self.thread, self._service.client)
+        return PerProcess(lambda: open_session(self.urls, {}) if self.thread.is_inherited else local)
+
+    def stop(self) -> None:
+        """Stop the member and then its thread, which reports any fatal error of the member."""
+        self.thread.stop(self._stop)
+
+    async def _stop(self) -> None:
+        if self._service.running:
+            await self._service.stopService()
+        if self._failure is not None:
+            self._failure.raiseException()

@@ -1,0 +1,207 @@
+"""A private reactor in a daemon thread, and the jobs that other threads run on it."""
+
+from __future__ import annotations
+
+import os
+import select
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from functools import partial
+from threading import RLock, Thread, get_ident
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twistedetcd.errors import CallTimeoutError, ClientClosedError, Code, EtcdError
+
+if TYPE_CHECKING or hasattr(select, "poll"):  # unlike epoll, poll shares no state with a forked child
+    from twisted.internet.pollreactor import PollReactor as _Base
+else:
+    from twisted.internet.selectreactor import SelectReactor as _Base
+
+T = TypeVar("T")
+FORKED = "this object belongs to the parent process: create a new one after the fork"
+
+
+class _Reactor(_Base):
+    """A reactor on the monotonic clock that leaves the process's global state alone."""
+
+    _registerAsIOThread = False  # that role belongs to the application's own reactor, if it has one
+    seconds = staticmethod(time.monotonic)
+    thread_id: int | None = None
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.batches: dict[tuple[Callable[..., None], object], list[Any]] = {}
+
+    def runUntilCurrent(self) -> None:
+        super().runUntilCurrent()
+        self.deliver()
+
+    def deliver(self) -> None:
+        """Deliver the batches.  Doing so just before sleeping avoids contention for the GIL."""
+        while self.batches:
+            (deliver, target), items = self.batches.popitem()
+            deliver(target, items)
+
+
+class ReactorThread:
+    """
+    A reactor that is not installed globally, and the thread that runs it.
+
+    Attributes:
+        reactor: The reactor.
+        jobs: The jobs that have started but not finished.
+        finished: Completes when the reactor has stopped and released its resources.
+    """
+
+    _log = Logger()
+
+    def __init__(self) -> None:
+        self.reactor: Any = _Reactor()
+        self.jobs: set[Job[Any]] = set()
+        self.finished: Future[None] = Future()
+        self.finished.set_running_or_notify_cancel()  # a waiter that is cancelled must not cancel it
+        self._pid = os.getpid()
+        self._queue: deque[Callable[[], object]] = deque()
+        self._lock = RLock()  # reentrant, because finalizers submit work from any point
+        self._is_awake = self._is_closed = self._is_stopping = False
+        self._failure: Failure | None = None
+        self._thread = Thread(target=self._run, name="twistedetcd reactor", daemon=True)
+        self._thread.start()
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this is a forked child, in which the thread does not exist."""
+        return self._pid != os.getpid()
+
+    def submit(self, function: Callable[[], object]) -> bool:
+        """Call a function in the thread, in order of submission.  Return false if the thread is gone."""
+        if self.is_inherited:
+            return False
+        with self._lock:
+            if self._is_closed:
+                return False
+            self._queue.append(function)
+        if not self._is_awake:  # one wake-up serves all that is submitted before the thread gets to run
+            try:
+                self._is_awake = True
+                self.reactor.callFromThread(self._drain)
+            except BaseException:  # after Ctrl-C, the wake-up may be missing
+                self._is_awake = False
+                raise
+        return True
+
+    def _drain(self) -> None:
+        self._is_awake = False
+        for _ in range(len(self._queue)):
+            try:
+                self._queue.popleft()()
+            except Exception:
+                self._log.failure("unexpected error in the etcd client's thread")
+
+    def collect(self, deliver: Callable[[Any, list[T]], None], target: object, item: T) -> None:
+        """Call ``deliver`` once with all items that are collected for ``target`` in this iteration."""
+        self.reactor.batches.setdefault((deliver, target), []).append(item)
+
+    def stop(self, cleanup: Callable[[], object] = lambda: None) -> None:
+        """Stop the thread once ``cleanup``, which may return a Deferred, is done.  Idempotent."""
+        self.submit(partial(self._stop, cleanup))
+
+    def _stop(self, cleanup: Callable[[], object]) -> None:
+        def cleaned(result: object) -> None:
+            self._failure = result if isinstance(result, Failure) else None
+            self.reactor.stop()
+
+        if not self._is_stopping:
+            self._is_stopping = True
+            maybeDeferred(cleanup).addBoth(cleaned)
+
+    def join(self) -> None:
+        """Wait until the thread has stopped, and raise the error of its cleanup, if any."""
+        self.finished.result()
+        self._thread.join()
+
+    def _run(self) -> None:
+        self.reactor.thread_id = get_ident()
+        self.reactor.run(installSignalHandlers=False)
+        with self._lock:
+            self._is_closed = True
+        self._drain()
+        for job in list(self.jobs):
+            job.finish(Failure(ClientClosedError()))
+        self.reactor.deliver()
+        waker, self.reactor.waker = self.reactor.waker, None
+        waker.connectionLost(None)
+        if self._failure is None:
+            self.finished.set_result(None)
+        else:
+            self.finished.set_exception(self._failure.value)
+
+
+class Job(Generic[T]):
+    """
+    A call that another thread makes on a `ReactorThread`.
+
+    Args:
+        thread: Runs the call.
+        function: Returns a Deferred or a coroutine.
+        undo: Releases a result that the caller never takes, because it cancelled too late to prevent it.
+    """
+
+    _running: Deferred[Any] | None = None
+    _outcome: T | Failure
+
+    def __init__(
+        self,
+        thread: ReactorThread,
+        function: Callable[[], Awaitable[T]],
+        undo: Callable[[T], object] | None = None,
+    ) -> None:
+        self.thread = thread
+        self._function = function
+        self._undo = undo
+
+    def start(self, notify: Callable[[], object]) -> None:
+        """Start the call.  ``notify`` is called in the reactor's thread once `result` is available."""
+        self._notify = notify
+        if not self.thread.submit(self._start):
+            raise ClientClosedError(FORKED if self.thread.is_inherited else None)
+
+    def _start(self) -> None:
+        self.thread.jobs.add(self)
+        self._running = maybeDeferred(self._function)
+        self._running.addBoth(self.finish)
+
+    def finish(self, outcome: T | Failure) -> None:
+        """Record the outcome and notify the caller."""
+        if self in self.thread.jobs:
+            self.thread.jobs.remove(self)
+            self._outcome = outcome
+            self._notify()
+
+    def result(self) -> T:
+        """Return the result of the finished call, or raise its error."""
+        outcome = self._outcome
+        if not isinstance(outcome, Failure):
+            return outcome
+        if isinstance(outcome.value, EtcdError) and outcome.value.code is Code.DEADLINE_EXCEEDED:
+            raise CallTimeoutError(outcome.value.message) from outcome.value
+        outcome.raiseException()
+
+    def cancel(self) -> None:
+        """Cancel the call, or undo it if it succeeds regardless."""
+        self.thread.submit(self._cancel)
+
+    def _cancel(self) -> None:
+        if self._running is not None:
+            self._running.cancel()
+            self._running.addCallback(self._abandon)
+
+    def _abandon(self, _: object) -> None:
+        if self._undo is not None and not isinstance(self._outcome, Failure):
+            self._undo(self._outcome)

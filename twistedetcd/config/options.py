@@ -1,0 +1,145 @@
+"""The flags as Python keyword arguments.  A test keeps `Options` in step with the flag table."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import timedelta
+from os import PathLike, fsdecode
+from typing import TypedDict
+
+
+def as_flags(options: Mapping[str, object]) -> list[str]:
+    """Return the command-line arguments for keyword options, omitting those that are ``None``."""
+    return [
+        f"--{name.replace('_', '-')}={_text(value)}" for name, value in options.items() if value is not None
+    ]
+
+
+def _text(value: object) -> str:
+    if isinstance(value, str | bytes | PathLike):
+        return fsdecode(value)
+    if isinstance(value, timedelta):
+        return f"{value.total_seconds():f}s"
+    if isinstance(value, Sequence):
+        return ",".join(map(_text, value))
+    if isinstance(value, int | float):
+        return str(value).lower()
+    raise TypeError(f"an option must be a string, number, boolean, path, timedelta or list, not {value!r}")
+
+
+class Options(TypedDict, total=False):
+    """The names and types of the options, for type checkers.  ``docs/flags.md`` describes them."""
+
+    name: str
+    data_dir: str | PathLike[str]
+    wal_dir: str | PathLike[str]
+    listen_peer_urls: str | Sequence[str]
+    listen_client_urls: str | Sequence[str]
+    listen_client_http_urls: str | Sequence[str]
+    socket_reuse_port: bool
+    enable_grpc_gateway: bool
+    heartbeat_interval: int
+    election_timeout: int
+    initial_election_tick_advance: bool
+    snapshot_count: int
+    snapshot_catchup_entries: int
+    max_snapshots: int
+    max_wals: int
+    max_txn_ops: int
+    max_request_bytes: int
+    max_concurrent_streams: int
+    grpc_keepalive_min_time: str | timedelta
+    grpc_keepalive_interval: str | timedelta
+    grpc_keepalive_timeout: str | timedelta
+    watch_progress_notify_interval: str | timedelta
+    backend_batch_interval: str | timedelta
+    backend_batch_limit: int
+    max_learners: int
+    raft_read_timeout: str | timedelta
+    raft_write_timeout: str | timedelta
+    initial_advertise_peer_urls: str | Sequence[str]
+    advertise_client_urls: str | Sequence[str]
+    initial_cluster: str
+    discovery_srv: str
+    discovery_srv_name: str
+    discovery_token: str
+    discovery_endpoints: str | Sequence[str]
+    discovery_dial_timeout: str | timedelta
+    discovery_request_timeout: str | timedelta
+    discovery_keepalive_time: str | timedelta
+    discovery_keepalive_timeout: str | timedelta
+    discovery_insecure_transport: bool
+    discovery_insecure_skip_tls_verify: bool
+    discovery_cert: str | PathLike[str]
+    discovery_key: str | PathLike[str]
+    discovery_cacert: str | PathLike[str]
+    discovery_user: str
+    discovery_password: str
+    initial_cluster_state: str
+    initial_cluster_token: str
+    strict_reconfig_check: bool
+    pre_vote: bool
+    downgrade_check_time: str | timedelta
+    cert_file: str | PathLike[str]
+    key_file: str | PathLike[str]
+    client_cert_file: str | PathLike[str]
+    client_key_file: str | PathLike[str]
+    client_cert_auth: bool
+    client_crl_file: str | PathLike[str]
+    client_cert_allowed_hostname: str | Sequence[str]
+    trusted_ca_file: str | PathLike[str]
+    cors: str | Sequence[str]
+    host_whitelist: str | Sequence[str]
+    auto_tls: bool
+    peer_cert_file: str | PathLike[str]
+    peer_key_file: str | PathLike[str]
+    peer_client_cert_file: str | PathLike[str]
+    peer_client_key_file: str | PathLike[str]
+    peer_client_cert_auth: bool
+    peer_crl_file: str | PathLike[str]
+    peer_cert_allowed_cn: str | Sequence[str]
+    peer_cert_allowed_hostname: str | Sequence[str]
+    peer_trusted_ca_file: str | PathLike[str]
+    peer_auto_tls: bool
+    peer_skip_client_san_verification: bool
+    self_signed_cert_validity: int
+    cipher_suites: str | Sequence[str]
+    tls_min_version: str
+    tls_max_version: str
+    auth_token: str
+    auth_token_ttl: int
+    bcrypt_cost: int
+    user_requests_per_second: int
+    audit_log: str | PathLike[str]
+    listen_metrics_urls: str | Sequence[str]
+    metrics: str
+    enable_pprof: bool
+    warning_apply_duration: str | timedelta
+    warning_unary_request_duration: str | timedelta
+    log_level: str
+    log_format: str
+    log_outputs: str | Sequence[str]
+    enable_log_rotation: bool
+    log_rotation_config_json: str
+    enable_distributed_tracing: bool
+    distributed_tracing_address: str
+    distributed_tracing_service_name: str
+    distributed_tracing_instance_id: str
+    distributed_tracing_sampling_rate: int
+    quota_backend_bytes: int
+    quota_auto_disarm: bool
+    corrupt_check_time: str | timedelta
+    compact_hash_check_time: str | timedelta
+    backend: str
+    wal: str
+    applier: str
+    bootstrap_defrag_threshold_megabytes: int
+    peer_transport: str
+    fsync_in: str
+    auto_compaction_retention: str
+    auto_compaction_mode: str
+    compaction_batch_limit: int
+    compaction_sleep_interval: str | timedelta
+    feature_gates: str | Sequence[str]
+    force_new_cluster: bool
+    unsafe_no_fsync: bool

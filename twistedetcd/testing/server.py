@@ -1,0 +1,45 @@
+"""A real member on a free loopback port, for tests of any client or subprocess."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import ExitStack, contextmanager
+from tempfile import TemporaryDirectory
+from typing import ClassVar, Unpack
+
+from twistedetcd import sync
+from twistedetcd.config.options import Options
+
+
+@contextmanager
+def temporary_member(**options: Unpack[Options]) -> Generator[sync.Member, None, None]:
+    """Run an empty single-member cluster in a background thread.  ``options`` override the defaults."""
+    with TemporaryDirectory(prefix="twistedetcd-") as directory:
+        defaults = Options(
+            data_dir=directory,
+            listen_client_urls="http://127.0.0.1:0",
+            advertise_client_urls="http://127.0.0.1:0",
+            peer_transport="none",
+            unsafe_no_fsync=True,
+            bcrypt_cost=4,
+        )
+        with sync.serve(**(defaults | options)) as member:
+            yield member
+
+
+class ServerMixin:
+    """
+    Mixin that gives each trial or unittest test a member.  List it first in the base classes.
+
+    Attributes:
+        etcd_options: Options for `temporary_member`.
+        etcd_server: The member, with its ``url`` and a blocking ``client``.
+    """
+
+    etcd_options: ClassVar[Options] = {}
+
+    def setUp(self) -> object:
+        stack = ExitStack()
+        self.etcd_server = stack.enter_context(temporary_member(**self.etcd_options))
+        self.addCleanup(stack.close)  # type: ignore[attr-defined]
+        return super().setUp()  # type: ignore[misc]
