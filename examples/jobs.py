@@ -15,15 +15,13 @@ from typing import Any
 
 from twisted.internet.task import react
 
-from twistedetcd.client.channel import connect
-from twistedetcd.client.client import EtcdClient
-from twistedetcd.client.txn import Key, delete, prefix, put
+from twistedetcd import connect, prefix, txn
 from twistedetcd.pb.kv_pb2 import Event
 
 
 async def main(reactor: Any, worker: str, *endpoints: str) -> None:
     """Wait to be elected leader, then process existing and newly submitted jobs."""
-    client = EtcdClient(connect(reactor, endpoints or ["127.0.0.1:2379"]), reactor)
+    client = connect(endpoints or ["127.0.0.1:2379"])
     reactor.addSystemEventTrigger("before", "shutdown", client.close)  # resigns, for immediate failover
     async with await client.election(b"jobs-leader", ttl_seconds=5).campaign(worker.encode()) as leading:
         print(f"{worker} leads", flush=True)
@@ -34,8 +32,9 @@ async def main(reactor: Any, worker: str, *endpoints: str) -> None:
                 continue
             name, done = event.kv.key, event.kv.value.upper()
             # Commit atomically, and only while still leader, so that no job is lost or completed twice.
-            leads = Key(leading.key).create_revision != 0
-            await client.txn([leads], [delete(name), put(b"done/" + name.removeprefix(b"jobs/"), done)])
+            await client.txn(
+                [leading.guard], [txn.delete(name), txn.put(b"done/" + name.removeprefix(b"jobs/"), done)]
+            )
             print(f"{worker} did {name.decode(errors='replace')}", flush=True)
 
 

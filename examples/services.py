@@ -18,9 +18,7 @@ from typing import Any
 
 from twisted.internet.task import react
 
-from twistedetcd.client.channel import connect
-from twistedetcd.client.client import EtcdClient
-from twistedetcd.client.txn import prefix
+from twistedetcd import connect, prefix
 from twistedetcd.errors import ClientClosedError
 
 ENDPOINTS = ["127.0.0.1:2379"]
@@ -28,7 +26,7 @@ ENDPOINTS = ["127.0.0.1:2379"]
 
 async def serve(reactor: Any, name: str, address: str, *endpoints: str) -> None:
     """Keep an address registered until the process exits.  A real program would also serve on it."""
-    client = EtcdClient(connect(reactor, endpoints or ENDPOINTS), reactor)
+    client = connect(endpoints or ENDPOINTS)
     reactor.addSystemEventTrigger("before", "shutdown", client.close)
     server = json.dumps({"Op": 0, "Addr": address, "Metadata": None})
     with suppress(ClientClosedError):
@@ -41,7 +39,7 @@ async def serve(reactor: Any, name: str, address: str, *endpoints: str) -> None:
 
 async def watch(reactor: Any, name: str, *endpoints: str) -> None:
     """Print a service's registered addresses whenever they change."""
-    client = EtcdClient(connect(reactor, endpoints or ENDPOINTS), reactor)
+    client = connect(endpoints or ENDPOINTS)
     servers = client.mirror(*prefix(name.encode() + b"/"))
     async for _ in servers:
         addresses = [json.loads(record.value)["Addr"] for record in servers.records.values()]

@@ -15,16 +15,14 @@ from typing import Any
 
 from twisted.internet.task import react
 
-from twistedetcd.client.channel import connect
-from twistedetcd.client.client import EtcdClient
-from twistedetcd.client.txn import prefix
+from twistedetcd import connect, prefix
 
 DEFAULTS = {b"greeting": b"Hello", b"name": b"world"}
 
 
 async def main(reactor: Any, *endpoints: str) -> None:
     """Print a greeting at startup and whenever a setting changes."""
-    client = EtcdClient(connect(reactor, endpoints or ["127.0.0.1:2379"]), reactor)
+    client = connect(endpoints or ["127.0.0.1:2379"])
     settings = client.mirror(*prefix(b"settings/"))
 
     def greet(_: object) -> None:

@@ -107,7 +107,7 @@ class Mirror(handles.BaseMirror):
 
     @property
     def records(self) -> Mapping[bytes, KeyValue]:
-        """The keys at one revision, once they are loaded.  Raises the error that stopped the updates, if any."""
+        """The keys at one revision, once loaded.  Raises the error that stopped the updates, if any."""
         while (records := self._records()) is None:
             self.wait_synced()
         return records
@@ -189,7 +189,7 @@ class Leadership(_Holder[election.Leadership]):
 
 
 class Lock(handles.BaseLock):
-    """A distributed mutex that threads may share.  Leaving its block raises `LockLostError` if it was lost."""
+    """A mutex that threads may share.  Leaving its block raises `LockLostError` if it was lost."""
 
     @property
     def held(self) -> HeldLock | None:

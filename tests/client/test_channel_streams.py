@@ -76,15 +76,15 @@ class StreamTests(ChannelCase):
             self.start(self.members()[-1])
 
     def test_leader(self) -> None:
-        """A stream can require that its member has a leader."""
+        """By default, a watch requires that its member has a leader."""
         self.watch()
-        self.channel = self.open(requires_leader=True)
+        self.channel = self.open(requires_leader=False)
         self.watch()
         self.clock.advance(0.1)
-        self.assertEqual([None, b"true"], self.leaders)
+        self.assertEqual([b"true", None], self.leaders)
 
     def test_token(self) -> None:
-        """Each has a fresh token: with an old one a watch would be cancelled, not refused."""
+        """Streams share one login."""
         self.answers[AUTHENTICATE] = lambda call, _: call.reply(
             AuthenticateResponse(token=f"t.{self.logins}").SerializeToString()
         )
@@ -92,7 +92,7 @@ class StreamTests(ChannelCase):
         for _ in range(2):
             self.watch()
             self.clock.advance(0.1)
-        self.assertEqual([b"t.1", b"t.2"], self.tokens)
+        self.assertEqual([b"t.1", b"t.1"], self.tokens)
 
     def test_unanswered(self) -> None:
         """Requests that wait for the first response are bounded."""

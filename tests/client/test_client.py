@@ -22,7 +22,7 @@ from twistedetcd.client.client import EtcdClient
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.retry import UnansweredError
 from twistedetcd.client.txn import Key, delete, get, prefix, put
-from twistedetcd.client.watch import Watch
+from twistedetcd.client.watch import Watch, WatchStream
 from twistedetcd.errors import (
     CompactedError,
     EmptyKeyError,
@@ -150,7 +150,7 @@ class KeyTests(ClientCase):
         lease: Any = self.result(self.client.lease(60))
         wanted = f"pass its id, {lease.id}"
         for wrong, hint in (
-            (lambda: Key(b"a").value == "1", "use '1'.encode()"),
+            (lambda: Key(b"a").value == 1, "must be str or bytes"),
             (lambda: Key(b"a").version < b"1", "a version must be a number"),
             (lambda: Key(b"a").lease == lease, wanted),
             (lambda: Key(b"a").value >= b"1", "only be compared with ==, !=, < or >"),
@@ -162,8 +162,6 @@ class KeyTests(ClientCase):
             (lambda: self.client.put(b"a", b"1", lease), wanted),
         ):
             self.assertIn(hint, str(self.assertRaises(TypeError, wrong)))
-        error = self.assertRaises(TypeError, self.client.put, "a", b"1")
-        self.assertIn("'a'.encode()", str(error))
         self.result(self.client.put(b"a", b"1"))
         self.result(self.client.put(b"a", b"2"))
         self.result(self.client.compact(3))
@@ -241,7 +239,7 @@ class PrefixTests(ClientCase):
         self.assertEqual([b"1", b"2", b"1"], [event.kv.key for event in events if event])
         self.assertEqual(1, self.result(shop.delete(*prefix(b""))))
         self.assertEqual(5, self.result(self.client.range(*prefix(b""))).count)
-        for wrong in ("shop/", None):
+        for wrong in (1, None):
             self.assertRaises(TypeError, self.client.prefixed, wrong)
         for nothing in (shop.get(b""), shop.put(b"", b""), shop.txn([], [delete(b"")])):
             self.refusal(nothing, EmptyKeyError)
@@ -312,7 +310,7 @@ class WatchTests(ClientCase):
         self.result(watch.begun)
         for number in range(100):
             self.result(self.client.put(b"k", b"%d" % number))
-        self.assertLess(len(watch._events), 20)
+        self.assertLess(len(watch._stream._events), 20)
         self.assertEqual(
             [b"%d" % number for number in range(100)], [self.next(watch).kv.value for _ in range(100)]
         )
@@ -343,15 +341,15 @@ class WatchTests(ClientCase):
         first = self.result(mirror.__anext__())
         self.assertEqual((b"4", Event.PUT), (first.kv.value, first.type))
         # Its watch is lost, and what happens meanwhile is compacted.
-        assert mirror._watch is not None
-        mirror._watch._close_stream()
+        [stream] = [one for one in self.client._resources if isinstance(one, WatchStream)]
+        stream._close_stream()
         self.result(self.client.delete(b"k"))
         self.result(self.client.put(b"k2", b"new"))
         self.result(self.client.compact(self.running.store.revision))
-        mirror._watch._begin()
         tell = self.client.range
         answers = [lambda *args: fail(UnansweredError("nobody"))] * 3 + [tell] * 2
         self.patch(self.client, "range", lambda *args: answers.pop(0)(*args))  # no member can tell now
+        stream._begin()
         changes = [self.result(mirror.__anext__()) for _ in range(2)]
         self.assertEqual(
             [(Event.DELETE, b"k"), (Event.PUT, b"k2")], [(change.type, change.kv.key) for change in changes]
@@ -404,7 +402,7 @@ class LeaseTests(ClientCase):
         """Until it is closed, a client uses a monotonic clock, whatever the reactor's clock is."""
         before = set(threading.enumerate())
         client = EtcdClient(connect(reactor, ["127.0.0.1:1"]), reactor)
-        self.assertAlmostEqual(since_boot(), client._clock.seconds(), places=0)
+        self.assertAlmostEqual(since_boot(), client.clock.seconds(), places=0)
         self.successResultOf(client.close())
         self.assertEqual(before, set(threading.enumerate()))
 

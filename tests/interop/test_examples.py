@@ -144,6 +144,18 @@ class ClusterTests(ProgramCase):
             self.assertEqual(3, program.returncode)
         self.assertEqual(["begin", "end"] * 3, log.read_text().split())
 
+    def test_locked_fails(self) -> None:
+        """The exit status is not zero if the command dies by a signal or the lock is lost."""
+        environment = {**ENVIRONMENT, "ETCDCTL_ENDPOINTS": self.server.endpoint}
+        killed = self.example("locked.py", "K", "sh", "-c", "kill -9 $$", env=environment)
+        lost = self.example(
+            "locked.py", "L", "sh", "-c", "echo in; cat", env=environment, stdin=subprocess.PIPE
+        )
+        self.expect(lost, "in")
+        self.server.call("/etcdserverpb.KV/DeleteRange", DeleteRangeRequest(key=b"L/", range_end=b"L0"))
+        self.assertIn("was lost", lost.communicate(timeout=STOP_SECONDS_MAX)[0])
+        self.assertEqual((137, 1), (killed.wait(STOP_SECONDS_MAX), lost.returncode))
+
     def test_services(self) -> None:
         """A server is in the list while it runs."""
         watching = self.example("services.py", "watch", "web", self.server.endpoint)

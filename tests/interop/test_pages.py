@@ -79,7 +79,7 @@ class CommandTests(SynchronousTestCase):
 
     def test_embedding(self) -> None:
         """The README's application has the member as a service, and has opened nothing yet."""
-        [program] = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
+        _, program = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
         names: dict[str, object] = {}
         exec(compile(program, str(README), "exec"), names)
         self.assertEqual([names["etcd"]], list(IServiceCollection(names["application"])))

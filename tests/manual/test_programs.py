@@ -32,10 +32,10 @@ class TutorialTests(SynchronousTestCase):
             exec(compile(follow, "follow.py", "exec"), names)
         exec(compile(endpoints, "follow.py", "exec"), names)
 
-        def connect_in_memory(reactor: Any, endpoints: list[str]) -> Any:
+        def connect_in_memory(endpoints: list[str]) -> Any:
             self.assertEqual(3, len(endpoints))
-            connect(reactor, endpoints)  # takes them; a channel that is not used opens nothing
-            return cluster.client().channel
+            connect(cluster.clock, endpoints)  # takes them; a channel that is not used opens nothing
+            return cluster.client()
 
         names["connect"] = connect_in_memory
         cluster.result(put(b"greeting", b"hello"))

@@ -13,6 +13,8 @@ from twistedetcd.wire import SnapshotRecord
 class MemoryConformanceTests(WALKit, SynchronousTestCase):
     """`MemoryWAL` passes the conformance suite."""
 
+    metadata = b""
+
     def make(self) -> MemoryWAL:
         return MemoryWAL()
 

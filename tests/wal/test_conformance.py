@@ -22,6 +22,7 @@ class SimulatedConformanceTests(WALKit, SynchronousTestCase):
     """The contract, with small segments."""
 
     files: IFiles
+    metadata = METADATA
 
     def make(self) -> SegmentedWAL:
         self.files = SimulatedFiles(Random(1))

@@ -1,18 +1,18 @@
-"""Registers ``twistd etcd`` and the built-in backend, peer transport and WAL plugins."""
+"""
+The ``twistd etcd`` command and the built-in plugins.
+
+Every ``twistd`` command imports this module, so it must not load the server.
+"""
 
 from twisted.application.service import ServiceMaker
 
-from twistedetcd.backends.berkeleydb import BerkeleyDBFactory
-from twistedetcd.backends.lmdb import LMDBFactory
-from twistedetcd.backends.memory import MemoryFactory
-from twistedetcd.peers.choice import NoPeersFactory
-from twistedetcd.peers.tcp import TCPPeersFactory
-from twistedetcd.wal.factory import SegmentsFactory
+from twistedetcd.interfaces import IBackendFactory, IPeerTransportFactory, IWALFactory
+from twistedetcd.util.lazy_plugin import LazyPlugin
 
 etcd = ServiceMaker("etcd", "twistedetcd.tap", "An etcd v3.6-compatible server.", "etcd")
-berkeleydb_backend = BerkeleyDBFactory()
-lmdb_backend = LMDBFactory()
-memory_backend = MemoryFactory()
-no_peer_transport = NoPeersFactory()
-tcp_peer_transport = TCPPeersFactory()
-segments_log = SegmentsFactory()
+berkeleydb_backend = LazyPlugin(IBackendFactory, "twistedetcd.backends.berkeleydb:BerkeleyDBFactory")
+lmdb_backend = LazyPlugin(IBackendFactory, "twistedetcd.backends.lmdb:LMDBFactory")
+memory_backend = LazyPlugin(IBackendFactory, "twistedetcd.backends.memory:MemoryFactory")
+no_peer_transport = LazyPlugin(IPeerTransportFactory, "twistedetcd.peers.choice:NoPeersFactory")
+tcp_peer_transport = LazyPlugin(IPeerTransportFactory, "twistedetcd.peers.tcp:TCPPeersFactory")
+segments_log = LazyPlugin(IWALFactory, "twistedetcd.wal.factory:SegmentsFactory")

@@ -187,11 +187,11 @@ class Job(Generic[T]):
     def result(self) -> T:
         """Return the result of the finished call, or raise its error."""
         outcome = self._outcome
-        if not isinstance(outcome, Failure):
-            return outcome
-        if isinstance(outcome.value, EtcdError) and outcome.value.code is Code.DEADLINE_EXCEEDED:
-            raise CallTimeoutError(outcome.value.message) from outcome.value
-        outcome.raiseException()
+        if isinstance(outcome, Failure):
+            if isinstance(outcome.value, EtcdError) and outcome.value.code is Code.DEADLINE_EXCEEDED:
+                raise CallTimeoutError(outcome.value.message) from outcome.value
+            outcome.raiseException()
+        return outcome
 
     def cancel(self) -> None:
         """Cancel the call, or undo it if it succeeds regardless."""

@@ -19,6 +19,7 @@ from twistedetcd.interfaces import (
     IWALFactory,
     PluginOption,
 )
+from twistedetcd.util.lazy_plugin import LazyPlugin
 
 PARTS = {
     "--backend": (IBackendFactory, "backend"),
@@ -31,7 +32,7 @@ PARTS = {
 
 def found(contract: Any) -> dict[str, Any]:
     """Return all installed plugins that provide an interface, by name."""
-    return {factory.name: factory for factory in getPlugins(contract)}
+    return {one.name: one.plugin if isinstance(one, LazyPlugin) else one for one in getPlugins(contract)}
 
 
 def chosen(flag: str, spec: str) -> tuple[Any, dict[str, Any]]:

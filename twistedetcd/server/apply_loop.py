@@ -114,6 +114,7 @@ class ApplyLoop:
         """Resume applying after the last entry of an installed snapshot."""
         self._held = False
         self.index, self.term = index, term
+        self._proposals.applied_term = term
         self._apply_backlog()
 
     def apply(self, entries: Sequence[Entry]) -> int:
@@ -143,6 +144,7 @@ class ApplyLoop:
         for entry in entries:
             data = entry.data
             if entry.type or not data:
+                self._proposals.applied_term = entry.term
                 for apply_raft_entry in self.on_raft_entry:
                     apply_raft_entry(entry)
                 if entry.index > self.index:

@@ -16,7 +16,8 @@ handles, and test their results separately: the suite checks only the rules comm
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import contextlib
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from zope.interface import implementer
@@ -152,3 +153,27 @@ class ApplierKit(_Case):
         own = [request for request in requests_of_all_kinds() if request.kind in MEMBERS_OWN]
         _, seen = self.put_through(own)
         self.assertEqual(own, [request for request, _ in seen])
+
+    def test_returns_a_response(self) -> None:
+        """A request that is not refused must return an encoded response, or work that produces one."""
+        for result in self.put_through(self.requests())[0]:
+            self.assertIsInstance(result, (bytes, tuple, Iterator))
+
+    def test_store_failure(self) -> None:
+        """An unexpected error of the store must stop the member, which would otherwise diverge."""
+
+        class BrokenStore(RecordingApplier):
+            def apply(self, request: Any, context: Any) -> bytes:
+                super().apply(request, context)
+                raise OSError("the disk has failed")
+
+        for request in self.requests():
+            store = BrokenStore()
+            try:
+                with contextlib.suppress(EtcdError):
+                    self.make(store).apply(request, Entry(1, 1, b""))
+            except Exception:
+                if not store.seen:
+                    raise
+            else:
+                self.assertEqual([], store.seen, "the applier hid the store's failure")

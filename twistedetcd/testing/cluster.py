@@ -15,6 +15,7 @@ the ``etcd_cluster`` fixture (pytest) create and close the cluster for you.
 from __future__ import annotations
 
 from collections.abc import Coroutine, Sequence
+from functools import partial
 from itertools import combinations
 from typing import Any, TypeVar
 
@@ -27,9 +28,11 @@ from twisted.python.failure import Failure
 from twistedetcd.api.calls import terms
 from twistedetcd.client.channel import NetworkChannel
 from twistedetcd.client.client import EtcdClient
+from twistedetcd.client.connection import Connection
 from twistedetcd.client.dialing import Dialer, Target
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.port import ClientPortFactory
+from twistedetcd.testing.clock import MachineClock
 from twistedetcd.testing.memorynet import MemoryEndpoint, MemoryNetwork
 from twistedetcd.testing.simulation.cluster import Cluster, founding_configs
 from twistedetcd.testing.simulation.life import Life
@@ -76,19 +79,22 @@ class SimulatedCluster:
         if not self._cluster.wait_until(self._cluster.recovered, START_SECONDS):
             raise AssertionError(f"the cluster did not become ready: {self._cluster.machines}")
 
-    def client(self, user: str = "", password: str = "", **options: Any) -> EtcdClient:
+    def client(
+        self, user: str = "", password: str = "", clock: MachineClock | None = None, **options: Any
+    ) -> EtcdClient:
         """
         Return a client that connects to all members over the simulated network.
 
         Args:
             user: User name to authenticate with.
             password: The user's password.
+            clock: The clock of the application's machine.  Pause it to stall the client.
             options: Further keyword arguments for `twistedetcd.client.channel.NetworkChannel`.
         """
         channel = NetworkChannel(
             [f"{APPLICATION}:{number}" for number in range(1, len(self.names) + 1)],
-            _Dialer(self._network).connect,
-            self.clock,
+            _Dialer(self._network, clock).connect,
+            clock or self.clock,
             self.world.random(f"client {len(self._clients)}").random,
             user=user,
             password=password,
@@ -233,9 +239,17 @@ class _Network(MemoryNetwork):
 class _Dialer(Dialer):
     """A dialer for the in-memory network; an endpoint's port is the member's number."""
 
-    def __init__(self, network: MemoryNetwork) -> None:
-        super().__init__(network.clock)
+    def __init__(self, network: MemoryNetwork, clock: MachineClock | None = None) -> None:
+        super().__init__(clock or network.clock)
+        self._clock = clock
         self._network = network
+
+    async def connect(self, target: Target) -> Connection:
+        connection = await super().connect(target)
+        if self._clock is not None:  # a stalled process does not read its sockets either
+            for name in ("dataReceived", "connectionLost"):
+                setattr(connection, name, partial(self._clock.soon, getattr(connection, name)))
+        return connection
 
     def _plain(self, target: Target) -> IStreamClientEndpoint:
         return MemoryEndpoint(self._network, 0, target.port)

@@ -1,30 +1,34 @@
 """
 Conformance suite for `IWAL`, a member's write-ahead log.
 
-Mix it into a trial test case and implement ``make`` and ``open_again``::
+Mix it into a trial test case and set the WAL's factory::
 
     from twisted.trial.unittest import SynchronousTestCase
     from twistedetcd.testing.wal import WALKit
 
     class MyLogTests(WALKit, SynchronousTestCase):
-        def make(self):
-            return MyLog.create(self.mktemp())
+        factory = MyLogFactory()
 
-        def open_again(self, wal, index, term):
-            return MyLog.open(wal.directory, index, term)
+Without a factory, implement ``make`` and ``open_again``, and set ``metadata`` to what ``make`` stores.
+The suite cannot check that a save is synced, or recovery from a torn write: it only closes the WAL cleanly.
 
 If your WAL completes asynchronously, override `WALKit.wait_for`, which the suite uses to await Deferreds.
 """
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING, Any
 
+from twisted.internet.defer import execute
+from twisted.trial.unittest import SkipTest
 from zope.interface.verify import verifyObject
 
 from twistedetcd.errors import WALClosedError, WALSnapshotError
-from twistedetcd.interfaces import IWAL, Recovered
+from twistedetcd.files.local import LocalFiles
+from twistedetcd.interfaces import IWAL, IWALFactory, Recovered
 from twistedetcd.raft.types import ConfState, Entry, HardState
+from twistedetcd.wal.opening import LogOptions
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -33,6 +37,8 @@ else:
     _Case = object  # keeps trial from collecting the suite itself
 
 VOTERS = ConfState(voters=(1, 2, 3), learners=(4,))
+_METADATA = b"\x08\x01\x10\x02"
+_OPTIONS = LogOptions(run_in_worker=execute, segment_bytes=1 << 16)
 
 
 def entry(index: int, size: int = 100, term: int = 1) -> Entry:
@@ -46,9 +52,13 @@ class WALKit(_Case):
 
     Attributes:
         wal: The WAL under test, new and empty for each test.
+        factory: The `IWALFactory` under test.
+        metadata: The metadata that an overridden `make` gives its WAL.
     """
 
     wal: IWAL
+    factory: Any = None
+    metadata: bytes | None = None
 
     def setUp(self) -> None:
         self.wal = self.make()
@@ -58,11 +68,12 @@ class WALKit(_Case):
 
     def make(self) -> IWAL:
         """Return a new, empty WAL."""
-        raise NotImplementedError
+        self._wal_directory = os.path.abspath(self.mktemp())
+        return IWALFactory(self.factory).create(LocalFiles(), self._wal_directory, _METADATA, _OPTIONS)
 
     def open_again(self, wal: IWAL, index: int, term: int) -> IWAL:
         """Reopen a closed WAL at the snapshot with this index and term, without reading it yet."""
-        raise NotImplementedError
+        return IWALFactory(self.factory).open(LocalFiles(), self._wal_directory, index, term, _OPTIONS)
 
     def wait_for(self, done: Deferred[Any]) -> Any:
         """Return the result of a Deferred."""
@@ -104,6 +115,39 @@ class WALKit(_Case):
         self.save(*entries[2:], state=HardState(2, 0, 2))
         recovered = self.read_again()
         self.assertEqual((HardState(2, 0, 2), entries), (recovered.hard_state, recovered.entries))
+
+    def test_metadata(self) -> None:
+        """The metadata must survive a restart, also after the first segment was purged."""
+        expected = self.metadata
+        kind: type[WALKit] = type(self)
+        if IWALFactory.providedBy(self.factory) and (expected is None or kind.make is WALKit.make):
+            self.wal.close()
+            self.wal, expected, kind = WALKit.make(self), _METADATA, WALKit
+        if expected is None:
+            raise SkipTest("set the attribute factory or metadata, so that the suite knows what to expect")
+        for index in range(1, 4):
+            self.save(entry(index), state=HardState(1, 1, index))
+            self.wait_for(self.wal.cut())
+            self.save_snapshot(index)
+            self.wal.release_to(index)
+            self.wait_for(self.wal.purge(1))
+            self.wal.close()
+            self.wal = kind.open_again(self, self.wal, index, 1)
+            self.assertEqual(expected, self.wal.read_all().metadata)
+
+    def test_snapshot_hard_state(self) -> None:
+        """The hard state passed to `IWAL.save_snapshot` must be saved; ``None`` keeps the previous one."""
+        self.save(entry(1), state=HardState(1, 1, 1))
+        self.save_snapshot(1)
+        self.assertEqual(HardState(1, 1, 1), self.read_again(1).hard_state)
+        self.wait_for(self.wal.save_snapshot(500, 2, VOTERS, HardState(3, 2, 500)))
+        self.assertEqual(HardState(3, 2, 500), self.read_again(500, 2).hard_state)
+
+    def test_vote_alone(self) -> None:
+        """A term or vote must be saved even without entries.  Member IDs use all 64 bits."""
+        for state in (HardState(2, 0, 0), HardState(2, 2**64 - 1, 0)):
+            self.save(state=state)
+            self.assertEqual(state, self.read_again().hard_state)
 
     def test_goes_on(self) -> None:
         """The WAL must keep all saved data across repeated restarts."""

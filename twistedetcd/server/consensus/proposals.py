@@ -10,12 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, takewhile
+from math import inf
 from typing import NamedTuple
 
 from twisted.logger import Logger
 
 from twistedetcd.apply.request import Request, request_id
-from twistedetcd.errors import EtcdError, NotPrimaryError
+from twistedetcd.errors import EtcdError, LeaderFailedError, NotPrimaryError
 from twistedetcd.raft.errors import ProposalDroppedError
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import ConfChange, Role
@@ -23,6 +24,9 @@ from twistedetcd.server.wait import Waiter
 
 FORWARDED_BYTES = 1024 * 1024
 """Maximum size of the proposals in one message to the leader; a larger proposal is sent by itself."""
+GRACE_SECONDS = 0.5
+"""How long a request to a deposed leader may still take once the new leader has committed an entry.  After a
+leadership transfer, the old leader needs this time to pass on what it was sent."""
 
 _new = tuple.__new__  # skips the named tuple's constructor, which is written in Python
 
@@ -47,6 +51,7 @@ class Proposals:
     Attributes:
         queued: The entry data not yet passed to raft, in order of arrival. Read-only.
         failed: How many requests were dropped or timed out.
+        applied_term: The term of the last leader whose first entry this member has applied.
     """
 
     _log = Logger()
@@ -55,6 +60,11 @@ class Proposals:
         self._raft = raft
         self.queued: list[bytes] = []
         self.failed = 0
+        self.applied_term = 0
+        self._term = 0
+        self._orphans: list[Proposal] = []
+        """The requests that raft took before ``_term`` began."""
+        self._orphans_until = inf
         self._changes: list[ConfChange] = []
         self._by_identity: dict[int, Proposal] = {}
         self._by_request_id: dict[int, Proposal] = {}
@@ -113,6 +123,7 @@ class Proposals:
         Returns:
             The expired requests that had a waiter.
         """
+        self._expire_orphans(now)
         expired = [
             table.pop(key)
             for table in (self._by_identity, self._by_request_id)
@@ -123,6 +134,25 @@ class Proposals:
         for proposal in expired:
             self._fail(proposal, error_of(proposal.deadline))
         return [proposal for proposal in expired if proposal.waiter is not None]
+
+    def _begin_term(self) -> None:
+        self._term = self._raft.term
+        queued = set(map(id, self.queued))
+        self._orphans = [one for one in self if one.waiter is not None and id(one.data) not in queued]
+        self._orphans_until = inf
+
+    def _expire_orphans(self, now: float) -> None:
+        """Fail the requests that a deposed leader has most likely lost. Their outcome is unknown."""
+        if self._term != self._raft.term:
+            self._begin_term()
+        if not self._orphans or self.applied_term < self._term:
+            return
+        self._orphans_until = min(self._orphans_until, now + GRACE_SECONDS)
+        if now >= self._orphans_until:
+            orphans, self._orphans = self._orphans, []
+            for orphan in orphans:
+                if (proposal := self.take(orphan.data)) is not None:
+                    self._fail(proposal, LeaderFailedError())
 
     def fail_all(self, error: EtcdError) -> None:
         """Fail every request, because the member is stopping."""
@@ -145,6 +175,8 @@ class Proposals:
         self._leader_terms = {key: term for key, term in self._leader_terms.items() if key in live}
 
     def _propose_requests(self) -> None:
+        if self._term != self._raft.term:
+            self._begin_term()
         if self._leader_terms:
             self._drop_deposed()
         queued = self.queued

@@ -1,0 +1,221 @@
+"""Particular failures of locks, leases, watches, mirrors and connections."""
+
+import gc
+from itertools import count
+from unittest import mock
+
+from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults
+from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
+
+from twistedetcd import errors, prefix
+from twistedetcd.client import connection
+from twistedetcd.client.lease import Lease
+from twistedetcd.client.watch import PATH, Watch
+from twistedetcd.pb.rpc_pb2 import WatchCreateRequest
+from twistedetcd.testing.cluster import APPLICATION, ClusterMixin
+
+start = Deferred.fromCoroutine
+
+
+class Case(ClusterMixin, SynchronousTestCase):
+    def setUp(self):
+        super().setUp()
+        self.client, self.result = self.cluster.client(), self.cluster.result
+        self.result(self.client.get("a"))
+
+    def outage(self):
+        self.cluster.partition([APPLICATION])
+        self.cluster.advance(8)
+        self.cluster.heal()
+        self.cluster.advance(8)
+
+    def put(self, key, value):
+        self.result(self.client.put(key, value))
+        self.cluster.advance(0.1)
+
+
+class LockTests(Case):
+    def test_loser_of_shared_lock(self):
+        """A task that lost a shared lock neither sees nor releases its successor's acquisition."""
+        lock, resume = self.client.lock("L", 3), Deferred()
+
+        async def lose():
+            async with lock as held:
+                await resume
+                self.assertEqual(held.key, lock.key)
+                await lock.release()
+                await lock.release()
+
+        loser = start(lose())
+        self.cluster.advance(1)
+        self.outage()
+        successor = self.result(lock.acquire())
+        resume.callback(None)
+        self.result(loser)
+        self.result(successor.verify())
+
+    def test_handle_locks_again(self):
+        """The result of ``acquire`` can lock again, as it could when it was the lock itself."""
+        held = self.result(self.client.lock("L").acquire())
+        self.result(held.release())
+        self.assertEqual(b"", held.key)
+        self.result(held.acquire())
+        self.assertIsNotNone(self.result(self.client.get(held.key)))
+
+    def test_cancel_at_every_await(self):
+        """Whichever event precedes a cancellation, no candidate is left in the queue."""
+        lock, election, clock = self.client.lock("q/L"), self.client.election("q/E"), self.cluster.clock
+
+        async def work():
+            async with lock, await election.campaign("me"):
+                await self.client.atomically(lambda transaction: transaction.get("a"))
+
+        for events in count():
+            working, steps = start(work()), count(-events)
+            clock.run_until(clock.seconds() + 5, lambda steps=steps: next(steps) >= 0)
+            if working.called:
+                break
+            working.cancel()
+            self.assertRaises(CancelledError, self.result, working)
+            self.cluster.advance(0.2)
+            self.assertEqual(0, self.result(self.client.range(*prefix("q/"))).count)
+        self.result(working)
+        self.assertGreater(events, 10)
+
+    def test_contention(self):
+        """Conflicting transactions back off, so they need far fewer than the quadratic number of attempts."""
+        attempts = count()
+
+        async def increment(transaction):
+            next(attempts)
+            transaction.put("n", str(int(await transaction.get("n") or 0) + 1))
+
+        self.result(gatherResults([self.client.atomically(increment) for _ in range(40)]))
+        self.assertEqual(b"40", self.result(self.client.get("n")).value)
+        self.assertLess(next(attempts), 400)
+
+
+class LeaseTests(Case):
+    def test_loss_is_signalled(self):
+        """A loss reaches running and later work, and a cancelled wait affects no other."""
+
+        async def work():
+            await Deferred()
+
+        lease = self.result(self.client.lease(3))
+        cancelled, ended, working = lease.ended, lease.ended, start(lease.during(work()))
+        cancelled.cancel()
+        self.failureResultOf(cancelled, CancelledError)
+        self.assertNoResult(ended)
+        self.outage()
+        self.successResultOf(ended)
+        for one in (working, lease.during(work()), lease.during(Deferred())):
+            self.failureResultOf(one, errors.SessionExpiredError)
+
+    def test_first_ttl(self):
+        """The first TTL counts from the request for the grant."""
+        clock = Clock()
+        lease = Lease(mock.Mock(), clock, 1, 5, requested_at=-2)
+        clock.advance(3)
+        self.successResultOf(lease.ended)
+
+
+class WatchTests(Case):
+    def test_long_outage(self):
+        """A watch keeps retrying through thousands of failures."""
+        clock, channel = Clock(), mock.Mock(closed=False)
+        call = mock.Mock()
+        type(call).ended = property(lambda _: fail(errors.UnsentError("down")))
+        channel.open.return_value = call
+        watch = Watch(channel, clock, WatchCreateRequest(key=b"a"))
+        clock.pump([5] * 3000)
+        self.assertEqual(3001, channel.open.call_count)
+        self.assertNoResult(watch.ended)
+
+    def test_lifetime(self):
+        """A watch lives while it is referenced or awaited, and ``each`` runs coroutines."""
+        seen = []
+
+        async def note(event):
+            seen.append(event.kv.value)
+
+        dropped, awaited = self.client.watch("a").ended, self.client.watch("a", revision=1).next()
+        noting = self.client.watch("a", revision=1).each(note)
+        gc.collect()
+        self.put("a", "1")
+        self.successResultOf(dropped)
+        self.assertEqual([b"1", b"1"], [*seen, self.successResultOf(awaited).kv.value])
+        noting.cancel()
+        self.failureResultOf(noting, CancelledError)
+
+    def test_mirror_between_loops(self):
+        """Outside a loop, a mirror advances and keeps no events; the next loop gets the differences."""
+        mirror = self.client.mirror("a", "z")
+
+        async def first():
+            return (await anext(aiter(mirror))).kv.value
+
+        for key in "ab":
+            self.put(key, "old")
+            self.put(key, key)
+            self.assertEqual(key.encode(), mirror.records[key.encode()].value)
+            self.assertEqual(key.encode(), self.result(first()))
+        self.result(self.client.close())
+        self.failureResultOf(mirror.ended, errors.ClientClosedError)
+
+    def test_closed_namespace(self):
+        """A closed namespace opens no stream."""
+        shop = self.client.prefixed("shop/")
+        self.result(shop.close())
+        self.failureResultOf(shop.channel.open(PATH, self.fail).ended, errors.ClientClosedError)
+
+    def test_stream_ids(self):
+        """A connection is replaced before its stream IDs run out, without failing a call or a watch."""
+        self.patch(connection, "STREAM_ID_MAX", 21)
+        watch, first = self.client.watch("b"), self.client.channel.balancer.pick(())[1]
+        for _ in range(30):
+            self.put("a", "")
+        self.put("b", "1")
+        self.assertIn("stream IDs", first.fault)
+        self.assertEqual(b"1", self.result(watch.next()).kv.value)
+
+
+class ClusterTests(Case):
+    members = 3
+
+    def test_isolated_member(self):
+        """A watch leaves a member that is cut off from the cluster."""
+        self.cluster.advance(1)
+        waiting = [self.client.watch("a").next() for _ in range(3)]
+        self.cluster.advance(1)
+        self.cluster.partition([self.cluster.leader])
+        self.cluster.advance(5)
+        for _ in range(3):
+            self.client.put("a", "1").addErrback(lambda failure: failure.trap(errors.EtcdError))
+        self.assertEqual([b"1"] * 3, [self.result(one).kv.value for one in waiting])
+
+    def test_deposed_leader(self):
+        """Writes that went to a deposed leader fail before the request timeout, and are not sent again."""
+        self.cluster.advance(1)
+        self.cluster.partition([self.cluster.leader])
+        writes = [self.client.put("a", "1") for _ in range(3)]
+        self.cluster.advance(3)
+        self.cluster.mend()
+        self.cluster.advance(2.5)
+        for write in writes:
+            self.failureResultOf(write, errors.LeaderFailedError)
+        self.assertIsNone(self.result(self.client.get("a")))
+
+    def test_membership(self):
+        """Members are added, updated, promoted and removed by methods."""
+        self.cluster.advance(6)
+        added = self.result(self.client.add_member(["http://m4:2380"], learner=True))
+        self.result(self.client.update_member(added.ID, ["http://m5:2380"]))
+        self.assertIn(["http://m5:2380"], [one.peerURLs for one in self.result(self.client.members())])
+        self.assertIn(
+            "in sync",
+            str(self.assertRaises(errors.EtcdError, self.result, self.client.promote_member(added.ID))),
+        )
+        self.result(self.client.remove_member(added.ID))
+        self.assertEqual(3, len(self.result(self.client.members())))

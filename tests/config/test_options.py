@@ -1,0 +1,39 @@
+"""Configurations from keyword arguments and from a file."""
+
+from datetime import timedelta
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twistedetcd.config import Config, parse
+from twistedetcd.config.flagtable import SUPPORTED
+from twistedetcd.config.options import Options
+from twistedetcd.errors import ConfigError
+
+
+class OptionTests(SynchronousTestCase):
+    def test_every_flag(self):
+        """``Options`` declares exactly the supported flags."""
+        names = {flag.name.replace("-", "_") for flags in SUPPORTED.values() for flag in flags}
+        self.assertEqual(names, set(Options.__annotations__))
+
+    def test_like_flags(self):
+        """Options mean what their flags mean, and are validated alike."""
+        flags = "--data-dir=d --pre-vote=false --max-wals=3 --host-whitelist=a,b --corrupt-check-time=90s"
+        config = Config.from_options(
+            data_dir=Path("d"),
+            pre_vote=False,
+            max_wals=3,
+            host_whitelist=["a", "b"],
+            corrupt_check_time=timedelta(seconds=90),
+        )
+        self.assertEqual(parse(flags.split(), {}, open), config)
+        for wrong in ({"data_dri": "d"}, {"max_wals": "many"}, {"election_timeout": 1}):
+            self.assertRaises(ConfigError, Config.from_options, **wrong)
+
+    def test_file(self):
+        """A file is read like ``--config-file``."""
+        path = Path(self.mktemp())
+        self.assertRaises(ConfigError, Config.from_file, path)
+        path.write_text("max-wals: 3")
+        self.assertEqual(3, Config.from_file(path).max_wals)

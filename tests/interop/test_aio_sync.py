@@ -1,0 +1,219 @@
+"""What the asyncio and blocking clients add: event loops, threads, signals, forks and cheap imports."""
+
+import asyncio
+import dataclasses
+import gc
+import inspect
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from textwrap import dedent
+from urllib.request import urlopen
+
+from twisted.internet import reactor
+from twisted.internet.task import deferLater
+from twisted.trial.unittest import SynchronousTestCase, TestCase
+
+from tests.interop.servers import ENVIRONMENT, wait_until
+from tests.test_service import config_of
+from twistedetcd import EtcdClient, aio, connect, errors, prefix, sync
+from twistedetcd.testing.server import ServerMixin
+
+
+class AsyncioTests(ServerMixin, SynchronousTestCase):
+    def setUp(self):
+        super().setUp()
+        self.client = aio.connect(self.etcd_server.url)
+        self.addCleanup(lambda: asyncio.run(self.client.close()))
+
+    def test_successive_loops(self):
+        """A watch outlives an event loop, and a wait that timed out loses no event."""
+        watch = self.client.watch("a", revision=1)
+        for value in (b"1", b"2"):
+            self.assertRaises(TimeoutError, asyncio.run, asyncio.wait_for(watch.next(), 0.01))
+            asyncio.run(self.client.put("a", value))
+            self.assertEqual(value, asyncio.run(watch.next()).kv.value)
+
+    def test_serve(self):
+        """An embedded member keeps its data between blocks, and a failure to start is raised."""
+
+        async def put(**changes):
+            async with aio.serve(dataclasses.replace(config, **changes)) as member:
+                return await member.client.put("a", "")
+
+        config = config_of(self.mktemp())
+        self.assertEqual([2, 3], [asyncio.run(put()), asyncio.run(put())])
+        self.assertRaises(errors.MemberError, asyncio.run, put(listen_client_urls=self.etcd_server.urls))
+
+    def test_cancelled_too_late(self):
+        """A lock is released if its task is cancelled after the acquisition but before it could resume."""
+        lock = self.client.lock("L")
+
+        async def main():
+            task = asyncio.create_task(lock.acquire())
+            await asyncio.sleep(0)
+            wait_until(lambda: lock.held, "the acquisition")
+            task.cancel()
+            return await asyncio.wait_for(lock.acquire(), 30)
+
+        self.assertFalse(asyncio.run(main()).is_lost)
+
+    def test_lost_lock(self):
+        """Losing a lock cancels the work that depends on it, and leaving its block raises."""
+
+        async def main():
+            async with self.client.lock("L") as held:
+                working = asyncio.create_task(held.lease.during(asyncio.Event().wait()))
+                await held.lease.revoke()
+                with self.assertRaises(errors.SessionExpiredError):
+                    await working
+
+        self.assertRaises(errors.LockLostError, asyncio.run, main())
+
+
+class BlockingTests(ServerMixin, SynchronousTestCase):
+    def setUp(self):
+        super().setUp()
+        self.client = sync.connect(self.etcd_server.url)
+        self.addCleanup(self.client.close)
+
+    def test_threads(self):
+        """Threads that share a client and a lock exclude each other."""
+        client, lock = self.client, self.client.lock("L")
+        client.put("n", "0")
+
+        def increment(_):
+            with lock:
+                client.put("n", str(int(client.get("n").value) + 1))
+
+        with ThreadPoolExecutor(8) as pool:
+            list(pool.map(increment, range(40)))
+        self.assertEqual(b"40", client.get("n").value)
+
+    def test_lost_lock(self):
+        """Leaving a block raises even if no keepalive has noticed the loss."""
+        with self.assertRaises(errors.LockLostError), self.client.lock("L") as held:
+            self.client.delete(held.key)
+
+    def test_timeout(self):
+        """A wait that times out raises Python's error and leaves the queue."""
+        with self.client.lock("L"):
+            self.assertRaises(TimeoutError, self.client.lock("L").acquire, timeout=0.05)
+        wait_until(lambda: not self.client.range(*prefix("L")).count, "an empty queue")
+
+    def test_close(self):
+        """Closing a client wakes the threads that wait on it."""
+        with ThreadPoolExecutor() as pool:
+            waiting = pool.submit(self.client.watch("a").next)
+            self.client.close()
+            self.assertRaises(errors.ClientClosedError, waiting.result, 30)
+
+    def test_unreferenced(self):
+        """Streams that are dropped in the middle of a read release their watchers."""
+
+        def watchers(count):
+            gc.collect()
+            with urlopen(self.etcd_server.url + "/metrics") as page:
+                return b"\netcd_debugging_mvcc_watcher_total %d" % count in page.read()
+
+        streams = [self.client.watch("a"), iter(self.client.mirror("a")), self.client.election("a").observe()]
+        for index in range(3):
+            self.assertRaises(TimeoutError, streams[index].next, 0.01)
+        wait_until(lambda: watchers(3), "three watchers")
+        streams.clear()
+        wait_until(lambda: watchers(0), "no watchers")
+
+
+class TwistedTests(ServerMixin, TestCase):
+    async def test_wrong_thread(self):
+        """The Twisted client refuses calls from other threads."""
+        await deferLater(reactor, 0)
+        async with connect(self.etcd_server.url) as client:
+            calls = [client.status, client.lock("L").acquire, client.watch("a").next, client.close]
+            calls.append((await client.lease(60)).revoke)
+            with ThreadPoolExecutor() as pool:
+                for call in calls:
+                    self.assertRaises(errors.WrongThreadError, pool.submit(call).result)
+
+    def test_same_methods(self):
+        """The three clients have the same methods and parameters, all with docstrings."""
+        for name in {name for name in dir(EtcdClient) if name[0] != "_"} - {"pause"}:
+            methods = [getattr(kind, name) for kind in (EtcdClient, aio.Client, sync.Client)]
+            self.assertEqual(1, len({tuple(inspect.signature(one).parameters) for one in methods}), name)
+            self.assertTrue(all(one.__doc__ for one in methods), name)
+
+
+class ProcessTests(SynchronousTestCase):
+    def python(self, program, *arguments):
+        path = Path(self.mktemp()).absolute().with_name("test_program.py")
+        path.write_text(dedent(program))
+        command = [sys.executable, *arguments, path]
+        ran = subprocess.run(
+            command, capture_output=True, text=True, timeout=60, cwd=path.parent, env=ENVIRONMENT
+        )
+        self.assertEqual((0, ""), (ran.returncode, ran.stderr), ran.stdout)
+
+    def test_fork_and_interrupt(self):
+        """A child reconnects without its parent's lock; Ctrl-C ends a wait; nothing global is left behind."""
+        self.python(
+            """
+            import os, signal, sys, threading
+            from twistedetcd import TLSOptions, sync
+            from twistedetcd.testing.server import temporary_member
+
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+            with temporary_member() as member, sync.connect(member.url) as client:
+                lock, mirror = client.lock("L"), client.mirror("a")
+                with lock:
+                    if not os.fork():
+                        member.client.put("a", "child")
+                        client.put("b", f"{lock.try_acquire()} {mirror.records[b'a'].value.decode()}")
+                        client.close()
+                        os._exit(0)
+                    os.wait()
+                assert client.get("b").value == b"False child"
+                timer = threading.Timer(0.05, os.kill, (os.getpid(), signal.SIGINT))
+                try:
+                    timer.start()
+                    client.watch("b").next()
+                except KeyboardInterrupt:
+                    timer.join()
+                assert lock.try_acquire()
+            url = "https://127.0.0.1:0"
+            with temporary_member(auto_tls=True, listen_client_urls=url, advertise_client_urls=url) as member:
+                with sync.connect(member.url, tls=TLSOptions(skip_verify=True)) as client:
+                    client.put("a", "")
+            assert "twisted.internet.reactor" not in sys.modules
+            assert threading.active_count() == 1, threading.enumerate()
+        """,
+            "-Wignore::DeprecationWarning",
+        )
+
+    def test_imports(self):
+        """Neither the package, nor twistd's plugin scan, nor a client loads the server."""
+        self.python("""
+            import sys, twistedetcd
+            assert "twisted" not in sys.modules
+            from twisted.scripts.twistd import ServerOptions
+            assert "etcd" in [command[0] for command in ServerOptions().subCommands]
+            assert not {"google.protobuf", "lmdb", "twistedetcd.peers"} & set(sys.modules)
+            from twistedetcd import aio, connect, sync
+            assert "twistedetcd.server" not in sys.modules
+        """)
+
+    def test_pytest_fixture(self):
+        """``etcd_server`` is a real member that any client can reach."""
+        self.python(
+            """
+            from urllib.request import urlopen
+
+            def test_health(etcd_server):
+                assert b"true" in urlopen(etcd_server.url + "/health").read()
+                assert etcd_server.client.get("a") is None
+        """,
+            "-m",
+            "pytest",
+            "-p",
+            "no:cacheprovider",
+        )

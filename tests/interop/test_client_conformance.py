@@ -1,0 +1,211 @@
+"""One suite for the Twisted, asyncio and blocking clients, against twistedetcd and against etcd."""
+
+import asyncio
+import inspect
+from contextlib import asynccontextmanager
+from functools import wraps
+from pathlib import Path
+
+from twisted.internet.defer import Deferred
+from twisted.trial.unittest import TestCase
+
+from tests.interop.servers import reference_server
+from twistedetcd import Key, aio, connect, errors, prefix, sync, txn
+from twistedetcd.pb.rpc_pb2 import AlarmRequest, LeaseRevokeRequest
+from twistedetcd.testing.server import ServerMixin
+
+
+async def done(result):
+    return await result if inspect.isawaitable(result) else result
+
+
+@asynccontextmanager
+async def using(manager):
+    if hasattr(manager, "__enter__"):
+        with manager as value:
+            yield value
+    else:
+        async with manager as value:
+            yield value
+
+
+def reader(iterable):
+    """Return a function that waits for the next item, or ``None`` at the end."""
+    iterator, step = (iter(iterable), next) if hasattr(iterable, "__iter__") else (aiter(iterable), anext)
+    return lambda: done(step(iterator, None))
+
+
+def finish(coroutine):
+    """Run a coroutine that only makes blocking calls."""
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        return stop.value
+    raise AssertionError("the blocking client returned an awaitable")
+
+
+def on_all_clients(rule):
+    """Run a rule on each client in turn, with one server and separate namespaces."""
+
+    async def run(self, connector):
+        self.connect = connector
+        async with using(connector(self.url)) as self.root:
+            await rule(self, self.root.prefixed(f"{connector.__module__}/"))
+
+    @wraps(rule)
+    def test(self):
+        finish(run(self, sync.connect))
+        asyncio.run(run(self, aio.connect))
+        return Deferred.fromCoroutine(run(self, connect))
+
+    return test
+
+
+class ClientSuite:
+    @on_all_clients
+    async def test_keys(self, client):
+        """Strings are UTF-8, results are bytes, and errors have their classes."""
+        revision = await done(client.put("é", "ü"))
+        record = await done(client.get("é".encode()))
+        self.assertEqual(("ü".encode(), revision), (record.value, record.mod_revision))
+        self.assertTrue((await done(client.txn([Key("é").value == "ü"], [txn.delete("é")]))).succeeded)
+        self.assertIsNone(await done(client.get("é")))
+        await done(client.compact(revision + 1))
+        with self.assertRaises(errors.CompactedError):
+            await done(client.get("é", revision=revision))
+        with self.assertRaises(errors.CompactedError):
+            await reader(client.watch("é", revision=revision))()
+        with self.assertRaises(TypeError):
+            await done(client.put("a", 1))
+        await done(self.root.close())
+        with self.assertRaises(errors.ClientClosedError):
+            await done(client.get("a"))
+
+    @on_all_clients
+    async def test_scan(self, client):
+        """All pages of a scan come from one revision."""
+        await done(client.txn([], [txn.put(key, key) for key in "abcde"]))
+        read = reader(client.scan(*prefix(""), page_size=2))
+        self.assertEqual(b"a", (await read()).key)
+        self.assertEqual(5, await done(client.delete(*prefix(""))))
+        self.assertEqual(b"bcde", b"".join([(await read()).value for _ in range(4)]))
+        self.assertIsNone(await read())
+
+    @on_all_clients
+    async def test_watch_and_mirror(self, client):
+        """Watches and mirrors deliver in order until their block ends; records advance by revisions."""
+        await done(client.put("a", "0"))
+        async with using(client.watch("a", "z")) as watch, using(client.mirror("a", "z")) as mirror:
+            self.assertEqual([b"a"], list(mirror.records))
+            watched, mirrored = reader(watch), reader(mirror)
+            self.assertEqual(b"0", (await mirrored()).kv.value)
+            await done(client.txn([], [txn.put("a", "1"), txn.put("b", "2")]))
+            self.assertEqual([b"1", b"2"], [(await watched()).kv.value for _ in range(2)])
+            self.assertEqual(b"1", (await mirrored()).kv.value)
+            self.assertEqual(b"2", mirror.records[b"b"].value)
+        self.assertEqual([None, None], [await watched(), await mirrored()])
+
+    @on_all_clients
+    async def test_atomically(self, client):
+        """A function is rerun after a compaction and after a conflict."""
+        seen = []
+
+        async def copy(transaction):
+            seen.append(await done(transaction.get("a")))
+            if len(seen) < 3:
+                revision = await done(client.put("a", str(len(seen))))
+            if len(seen) == 1:
+                await done(client.compact(revision))
+            await done(transaction.get("b"))
+            transaction.put("b", seen[-1])
+
+        await done(client.atomically((lambda t: finish(copy(t))) if self.connect is sync.connect else copy))
+        self.assertEqual([None, b"1", b"2"], seen)
+        self.assertEqual(b"2", (await done(client.get("b"))).value)
+
+    @on_all_clients
+    async def test_lock(self, client):
+        """A lost acquisition fails its guard, has a lower token, and cannot release its successor."""
+        lock = client.lock("L")
+        first = await done(lock.acquire())
+        self.assertFalse(await done(lock.try_acquire()))
+        await done(client.call("/etcdserverpb.Lease/LeaseRevoke", LeaseRevokeRequest(ID=first.lease.id)))
+        async with using(client.lock("L")) as second:
+            await done(lock.release())
+            self.assertLess(first.token, second.token)
+            for held in (first, second):
+                written = await done(client.txn([held.guard], [txn.put("a", "")]))
+                self.assertEqual(held is second, written.succeeded)
+        self.assertTrue(await done(lock.try_acquire()))
+
+    @on_all_clients
+    async def test_lease_and_election(self, client):
+        """The end of a block deletes a lease's keys or resigns, and observers see what a leader proclaims."""
+        async with using(await done(client.lease(60))) as lease:
+            await done(client.put("a", "", lease.id))
+        self.assertEqual((True, None), (lease.is_over, await done(client.get("a"))))
+        election = client.election("E")
+        observed = reader(election.observe())
+        async with using(await done(election.campaign("one"))) as leading:
+            self.assertEqual(b"one", (await observed()).value)
+            await done(leading.proclaim("two"))
+            self.assertEqual(b"two", (await observed()).value)
+        self.assertIsNone(await done(election.leader()))
+
+    @on_all_clients
+    async def test_maintenance(self, client):
+        """Members, status, alarms, defragmentation and snapshots are methods."""
+        [member] = await done(client.members())
+        self.assertEqual(member.ID, (await done(client.status())).leader)
+        raised = AlarmRequest(action="ACTIVATE", memberID=member.ID, alarm="NOSPACE")
+        await done(client.call("/etcdserverpb.Maintenance/Alarm", raised))
+        [alarm] = await done(client.alarms())
+        await done(client.disarm(alarm))
+        self.assertEqual([], await done(client.alarms()))
+        await done(client.put("a", "in the snapshot"))
+        await done(client.defragment())
+        path = Path(self.mktemp())
+        await done(client.snapshot(path))
+        self.assertIn(b"in the snapshot", path.read_bytes())
+        self.assertEqual([path], list(path.parent.iterdir()))
+
+    @on_all_clients
+    async def test_auth(self, client):
+        """Users and roles are methods, and a watch that starts with a stale token logs in again."""
+        for name in ("ann", "root"):
+            await done(client.add_user(name, "secret"))
+            await done(client.add_role(name))
+            await done(client.grant_role(name, name))
+        await done(client.grant_permission("ann", "readwrite", "a"))
+        await done(client.enable_auth())
+        ann, root = (self.connect(self.url, user=name, password="secret") for name in ("ann", "root"))
+        async with using(ann), using(root):
+            revision = await done(ann.put("a", "1"))
+            await done(root.change_password("ann", "secret"))
+            self.assertEqual(b"1", (await reader(ann.watch("a", revision=revision))()).kv.value)
+            with self.assertRaises(errors.PermissionDeniedError):
+                await reader(ann.watch("b"))()
+            await done(root.disable_auth())
+        self.assertEqual([b"a"], [one.key for one in await done(client.role_permissions("ann"))])
+        await done(client.revoke_permission("ann", "a"))
+        await done(client.revoke_role("ann", "ann"))
+        self.assertEqual([], await done(client.user_roles("ann")))
+        for name in await done(client.users()):
+            await done(client.delete_user(name))
+            await done(client.delete_role(name))
+        self.assertEqual([], await done(client.roles()))
+
+
+class OurMemberTests(ClientSuite, ServerMixin, TestCase):
+    @property
+    def url(self):
+        return self.etcd_server.url
+
+
+class EtcdTests(ClientSuite, TestCase):
+    def setUp(self):
+        server = reference_server(self.mktemp())
+        self.addCleanup(server.clean_up)
+        self.url = server.start(
+            "--heartbeat-interval=10", "--election-timeout=100", "--bcrypt-cost=4"
+        ).endpoint

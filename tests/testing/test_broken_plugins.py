@@ -1,0 +1,115 @@
+"""Each conformance suite fails implementations that break one rule of their interface."""
+
+import unittest
+from itertools import count
+from unittest import mock
+
+from twisted.internet.defer import succeed
+from twisted.trial.unittest import SynchronousTestCase
+from zope.interface import implementer
+
+from tests.backends import test_memory
+from tests.testing import test_network
+from twistedetcd.backends.memory import MemoryBackend, MemoryView
+from twistedetcd.errors import EtcdError
+from twistedetcd.interfaces import IApplier
+from twistedetcd.testing.applier import ApplierKit
+from twistedetcd.testing.network import SimulatedTransport
+from twistedetcd.testing.wal import WALKit
+from twistedetcd.wal.factory import SegmentedWAL, SegmentsFactory
+
+
+@implementer(IApplier)
+class Forwarder:
+    def __init__(self, following):
+        self.following = following
+        self.counter = count()
+
+    def apply(self, request, context):
+        return self.following.apply(request, context)
+
+
+def refuse(*_):
+    raise EtcdError("refused")
+
+
+class BrokenPluginTests(SynchronousTestCase):
+    def catches(self, rule, kind, method, broken):
+        """A rule of ``self.suite`` passes, but fails once ``broken(real, *arguments)`` replaces a method."""
+
+        def passes():
+            result = unittest.TestResult()
+            self.suite(f"test_{rule}").run(result)
+            for _, trace in result.errors:
+                self.assertNotRegex(trace, "TypeError|AttributeError|NameError", "the test itself is broken")
+            return result.wasSuccessful()
+
+        real = getattr(kind, method)
+        self.assertTrue(passes(), rule)
+        with mock.patch.object(kind, method, lambda this, *arguments: broken(real.__get__(this), *arguments)):
+            self.assertFalse(passes(), rule)
+
+    def test_wal(self):
+        """A WAL may not drop its metadata, a snapshot's hard state, a vote, a commit index or entry types."""
+
+        class Suite(WALKit, SynchronousTestCase):
+            factory = SegmentsFactory()
+
+        self.suite = Suite
+        for rule, method, broken in (
+            ("metadata", "read_all", lambda real: real()._replace(metadata=b"")),
+            ("snapshot_hard_state", "save_snapshot", lambda real, *arguments: real(*arguments[:3])),
+            ("vote_alone", "save", lambda real, state, entries: real(state._replace(vote=0), entries)),
+            ("commit_alone", "save", lambda real, state, entries: real(state if entries else None, entries)),
+            ("read_again", "save", lambda real, state, new: real(state, [e._replace(type=0) for e in new])),
+        ):
+            self.catches(rule, SegmentedWAL, method, broken)
+
+    def test_backend(self):
+        """A backend may not break isolation, bounds or order, skip deletes, or misreport its size."""
+
+        def no_deletes(real, batch):
+            real({name: {k: v for k, v in pairs.items() if v is not None} for name, pairs in batch.items()})
+
+        self.suite = test_memory.MemoryConformanceTests
+        self.catches("view_never_changes", MemoryView, "note", lambda *_: None)
+        self.catches("renew", MemoryView, "renew", lambda _: None)
+        self.catches("range_bounds", MemoryView, "range", lambda real, b, s, e: real(b, s, e and e + b"\0"))
+        self.catches("range_bounds", MemoryView, "range", lambda real, *bounds: reversed([*real(*bounds)]))
+        self.catches("put_overwrite_delete", MemoryBackend, "write", no_deletes)
+        self.catches("sizes", MemoryBackend, "size_in_use_bytes", lambda _: 0)
+
+    def test_transport(self):
+        """A transport may not repeat or alter messages, invent responses, or hide a disconnection."""
+        self.suite = test_network.SimulatedTransportTests
+        for rule, method, broken in (
+            ("order", "send", lambda real, messages: real([*messages, *messages])),
+            ("every_field_travels", "send", lambda real, sent: real([m._replace(commit=0) for m in sent])),
+            ("refused", "ask", lambda *_: succeed(b"")),
+            ("active_since", "active_since", lambda real, member: real(member) or 0.0),
+            ("snapshot", "send_snapshot", lambda real, message, image: image.close()),
+        ):
+            self.catches(rule, SimulatedTransport, method, broken)
+
+    def test_applier(self):
+        """An applier may not keep state, refuse too late or too much, or mishandle the store's outcome."""
+
+        class Suite(ApplierKit, SynchronousTestCase):
+            make = Forwarder
+
+        def swallow(real, *call):
+            try:
+                return real(*call)
+            except OSError:
+                return b""
+
+        self.suite, shared = Suite, count()
+        for rule, broken in (
+            ("same_everywhere", lambda real, *call: real(*call) + b"%d" % next(shared)),
+            ("made_anew", lambda real, *call: refuse() if next(real.__self__.counter) > 3 else real(*call)),
+            ("same_everywhere", lambda real, *call: refuse(real(*call))),
+            ("what_members_need", refuse),
+            ("returns_a_response", lambda real, *call: real(*call) and None),
+            ("store_failure", swallow),
+        ):
+            self.catches(rule, Forwarder, "apply", broken)

@@ -1,0 +1,26 @@
+"""A Twisted plugin that is imported only when it is used."""
+
+from functools import cached_property
+from pkgutil import resolve_name
+from typing import Any
+
+from twisted.plugin import IPlugin
+from zope.interface import directlyProvides
+
+
+class LazyPlugin:
+    """Stands in for an instance of the class at ``path``, and forwards its public attributes."""
+
+    def __init__(self, interface: Any, path: str) -> None:
+        directlyProvides(self, IPlugin, interface)
+        self._path = path
+
+    @cached_property
+    def plugin(self) -> Any:
+        """The real plugin."""
+        return resolve_name(self._path)()
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_") or name == "plugin":  # Twisted's scan probes special attributes
+            raise AttributeError(name)
+        return getattr(self.plugin, name)
