@@ -37,17 +37,17 @@ class BrokenPluginTests(SynchronousTestCase):
     def catches(self, rule, kind, method, broken):
         """A rule of ``self.suite`` passes, but fails once ``broken(real, *arguments)`` replaces a method."""
 
-        def passes():
+        def problems():
             result = unittest.TestResult()
             self.suite(f"test_{rule}").run(result)
             for _, trace in result.errors:
                 self.assertNotRegex(trace, "TypeError|AttributeError|NameError", "the test itself is broken")
-            return result.wasSuccessful()
+            return result.errors + result.failures
 
         real = getattr(kind, method)
-        self.assertTrue(passes(), rule)
+        self.assertFalse(problems())
         with mock.patch.object(kind, method, lambda this, *arguments: broken(real.__get__(this), *arguments)):
-            self.assertFalse(passes(), rule)
+            self.assertTrue(problems(), rule)
 
     def test_wal(self):
         """A WAL may not drop its metadata, a snapshot's hard state, a vote, a commit index or entry types."""

@@ -10,26 +10,25 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Sequence
-from ipaddress import ip_address
 from threading import Thread
 from typing import Any
 
-from twisted.internet.address import IPv4Address, IPv6Address
-from twisted.internet.defer import Deferred
-from twisted.internet.endpoints import HostnameEndpoint
-from twisted.internet.error import DNSLookupError
+from twisted.internet.defer import CancelledError, Deferred, FailureGroup, race
+from twisted.internet.endpoints import TCP4ClientEndpoint
+from twisted.internet.error import ConnectingCancelledError, DNSLookupError
 from twisted.internet.interfaces import (
-    IHostnameResolver,
     IProtocol,
     IProtocolFactory,
-    IReactorPluggableNameResolver,
     IStreamClientEndpoint,
 )
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 LOOKUPS_MAX = 64
 """Maximum number of concurrent DNS lookups, each of which uses a thread."""
+ATTEMPT_DELAY_SECONDS = 0.3
+"""Delay between connection attempts to successive addresses of one host (RFC 8305)."""
 
 Run = Callable[[Callable[[], None]], None]
 """Runs a function in a thread; raises RuntimeError if the system has none left."""
@@ -131,38 +130,22 @@ class NamedEndpoint:
         hosts, local, bound = await self._names.look_up(self._host), self._local, None
         if local is not None and (alike := [host for host in hosts if (":" in host) == (":" in local)]):
             hosts, bound = alike, (local, 0)
-        found = _ResolvedReactor(self._reactor, hosts)
-        # The addresses are already resolved, so pass a placeholder name that Twisted accepts.
-        return await HostnameEndpoint(found, "found", self._port, self._seconds, bound).connect(factory)
+        if not hosts:
+            raise DNSLookupError(f"{self._host} has no address")
 
+        async def attempt(index: int, host: str) -> IProtocol:
+            if index:
+                await deferLater(self._reactor, index * ATTEMPT_DELAY_SECONDS)
+            # This endpoint only calls connectTCP, which also accepts IPv6 addresses.
+            endpoint = TCP4ClientEndpoint(self._reactor, host, self._port, self._seconds, bound)
+            protocol: IProtocol = await endpoint.connect(factory)
+            return protocol
 
-@implementer(IReactorPluggableNameResolver, IHostnameResolver)
-class _ResolvedReactor:
-    """A reactor proxy that supplies already resolved addresses to `HostnameEndpoint`."""
-
-    def __init__(self, reactor: Any, addresses: Sequence[str]) -> None:
-        self._reactor = reactor
-        self._addresses = addresses
-        self.nameResolver = self
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._reactor, name)
-
-    def installNameResolver(self, resolver: Any) -> Any:
-        """Raise `NotImplementedError`: this proxy's resolver cannot be replaced."""
-        raise NotImplementedError
-
-    def resolveHostName(
-        self,
-        resolutionReceiver: Any,
-        hostName: str,
-        portNumber: int = 0,
-        addressTypes: Any = None,
-        transportSemantics: str = "TCP",
-    ) -> Any:
-        """See `IHostnameResolver`."""
-        resolutionReceiver.resolutionBegan(None)
-        for address in self._addresses:
-            kind = IPv4Address if ip_address(address).version == 4 else IPv6Address
-            resolutionReceiver.addressResolved(kind("TCP", address, portNumber))
-        resolutionReceiver.resolutionComplete()
+        # Twisted's HostnameEndpoint does the same, but installs the global reactor as a side effect.
+        try:
+            _, protocol = await race([Deferred.fromCoroutine(attempt(*one)) for one in enumerate(hosts)])
+        except FailureGroup as group:
+            if any(one.check(CancelledError, ConnectingCancelledError) for one in group.failures):
+                raise CancelledError from None
+            group.failures[-1].raiseException()
+        return protocol
