@@ -99,15 +99,21 @@ class Stream(handles.BaseStream[T]):
     async def next(self) -> T | None:
         """Wait for the next item, or return ``None`` at the end."""
         item = self._take()
-        while item is None and await _wait(self._fill()):
-            item = self._take()
+        try:
+            while item is None and await _wait(self._fill()):
+                item = self._take()
+        finally:
+            del self  # a traceback must not keep an abandoned loop alive
         return item
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> T:
-        item = await self.next()
+        try:
+            item = await self.next()
+        finally:
+            del self  # a traceback must not keep an abandoned loop alive
         if item is None:
             raise StopAsyncIteration
         return item
@@ -238,6 +244,11 @@ class Lock(handles.BaseLock):
         """The calling task's acquisition, even if lost; otherwise the current one, if there is any."""
         held = self._lock().held
         return None if held is None else HeldLock(self._session().thread, held)
+
+    @property
+    def lease(self) -> Lease | None:
+        """The lease of `held`."""
+        return held.lease if (held := self.held) else None
 
     def acquire(self) -> Coroutine[Any, Any, HeldLock]:
         """Wait until the lock is acquired, and return the acquisition."""

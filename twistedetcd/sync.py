@@ -74,15 +74,21 @@ class Stream(handles.BaseStream[T]):
     def next(self, timeout: float | None = None) -> T | None:
         """Wait for the next item, or return ``None`` at the end."""
         item = self._take()
-        while item is None and _wait(self._fill(), timeout):
-            item = self._take()
+        try:
+            while item is None and _wait(self._fill(), timeout):
+                item = self._take()
+        finally:
+            del self  # a traceback must not keep an abandoned loop alive
         return item
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> T:
-        item = self.next()
+        try:
+            item = self.next()
+        finally:
+            del self  # a traceback must not keep an abandoned loop alive
         if item is None:
             raise StopIteration
         return item
@@ -196,6 +202,11 @@ class Lock(handles.BaseLock):
         """The calling thread's acquisition, even if lost; otherwise the current one, if there is any."""
         held = self._lock().held
         return None if held is None else HeldLock(self._session().thread, held)
+
+    @property
+    def lease(self) -> Lease | None:
+        """The lease of `held`."""
+        return held.lease if (held := self.held) else None
 
     def acquire(self, timeout: float | None = None) -> HeldLock:
         """Wait until the lock is acquired, and return the acquisition."""

@@ -46,6 +46,21 @@ class AsyncioTests(ServerMixin, SynchronousTestCase):
         self.assertEqual([2, 3], [asyncio.run(put()), asyncio.run(put())])
         self.assertRaises(errors.MemberError, asyncio.run, put(listen_client_urls=self.etcd_server.urls))
 
+    def test_cancelled_loop(self):
+        """A mirror keeps advancing after a loop over it was cancelled, even while the exception is kept."""
+        mirror = self.client.mirror("a")
+
+        async def follow():
+            await mirror.wait_synced()
+            async with asyncio.timeout(0.05):
+                async for event in mirror:
+                    self.fail(event)
+
+        self.kept = self.assertRaises(TimeoutError, asyncio.run, follow())
+        for key in "aaa":
+            self.etcd_server.client.put(key, "")
+        wait_until(lambda: [one.version for one in mirror.records.values()] == [3], "the third version")
+
     def test_cancelled_too_late(self):
         """A lock is released if its task is cancelled after the acquisition but before it could resume."""
         lock = self.client.lock("L")

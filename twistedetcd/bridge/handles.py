@@ -184,9 +184,12 @@ class BaseMirror:
 
         async def events() -> AsyncIterator[Sequence[Event]]:
             reader = aiter(state.get())
-            await state.sync()
-            async for event in reader:
-                yield [event]
+            try:
+                await state.sync()
+                async for event in reader:
+                    yield [event]
+            finally:
+                del reader  # a traceback must not keep an abandoned loop alive
 
         feed = Feed(state.thread, events())
         feed.items = state.events
@@ -261,6 +264,11 @@ class BaseLock:
     def __init__(self, session: PerProcess[Session], name: str | bytes, ttl_seconds: int) -> None:
         self._session = session
         self._lock = PerProcess(lambda: session().client.lock(name, ttl_seconds))
+
+    @property
+    def key(self) -> bytes:
+        """The key of ``held``; empty while the lock is not held."""
+        return self._lock().key
 
     def _acquire(self) -> Job[HeldLock]:
         lock = self._lock()

@@ -87,13 +87,13 @@ class ReactorThread:
             if self._is_closed:
                 return False
             self._queue.append(function)
-        if not self._is_awake:  # one wake-up serves all that is submitted before the thread gets to run
-            try:
-                self._is_awake = True
-                self.reactor.callFromThread(self._drain)
-            except BaseException:  # after Ctrl-C, the wake-up may be missing
-                self._is_awake = False
-                raise
+            if not self._is_awake:  # one wake-up serves all that is submitted before the thread runs
+                try:
+                    self._is_awake = True
+                    self.reactor.callFromThread(self._drain)
+                except BaseException:  # after Ctrl-C, the wake-up may be missing
+                    self._is_awake = False
+                    raise
         return True
 
     def _drain(self) -> None:

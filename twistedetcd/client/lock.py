@@ -101,7 +101,7 @@ class Lock:
     @property
     def key(self) -> bytes:
         """The key of `held`; empty while the lock is not held."""
-        return self.held.key if self.held else b""
+        return held.key if (held := self.held) else b""
 
     @property
     def lease(self) -> Lease | None:

@@ -95,7 +95,10 @@ class _Reader(AsyncIterator[Event]):
         self._mirror = mirror
 
     async def __anext__(self) -> Event:
-        return await self._mirror._replica.next()
+        try:
+            return await self._mirror._replica.next()
+        finally:
+            del self  # a traceback must not keep an abandoned loop alive, which would hold back the records
 
 
 class Replica:

@@ -119,7 +119,7 @@ class TCPNetwork:
         """
         Return the endpoint of a host, without TLS.
 
-        IP addresses bypass ``HostnameEndpoint``, which takes 0.3 s longer to report a refused connection.
+        IP addresses bypass the resolver, which starts a thread for each lookup.
         """
         if isIPAddress(host) or isIPv6Address(host):
             kind = TCP6ClientEndpoint if ":" in host else TCP4ClientEndpoint
