@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import os
 from contextlib import asynccontextmanager
 from functools import wraps
 from pathlib import Path
@@ -9,7 +10,7 @@ from pathlib import Path
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import TestCase
 
-from tests.interop.servers import reference_server
+from tests.interop.servers import our_server, reference_etcd
 from twistedetcd import Key, aio, connect, errors, prefix, sync, txn
 from twistedetcd.pb.rpc_pb2 import AlarmRequest, LeaseRevokeRequest
 from twistedetcd.testing.server import ServerMixin
@@ -204,7 +205,8 @@ class OurMemberTests(ClientSuite, ServerMixin, TestCase):
 
 class EtcdTests(ClientSuite, TestCase):
     def setUp(self):
-        server = reference_server(self.mktemp())
+        # Unlike the differential tests, this suite holds for any version of etcd.
+        server = our_server(self.mktemp(), program=[os.environ.get("ETCD") or reference_etcd()])
         self.addCleanup(server.clean_up)
         self.url = server.start(
             "--heartbeat-interval=10", "--election-timeout=100", "--bcrypt-cost=4"

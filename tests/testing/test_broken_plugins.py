@@ -85,7 +85,7 @@ class BrokenPluginTests(SynchronousTestCase):
         for rule, method, broken in (
             ("order", "send", lambda real, messages: real([*messages, *messages])),
             ("every_field_travels", "send", lambda real, sent: real([m._replace(commit=0) for m in sent])),
-            ("refused", "ask", lambda *_: succeed(b"")),
+            ("answered", "ask", lambda *_: succeed(b"")),
             ("active_since", "active_since", lambda real, member: real(member) or 0.0),
             ("snapshot", "send_snapshot", lambda real, message, image: image.close()),
         ):
