@@ -24,7 +24,7 @@ from twisted.internet.interfaces import IListeningPort, IResolver
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
-from twisted.web.resource import IResource
+from twisted.web.resource import IResource, Resource
 
 from twistedetcd import __version__
 from twistedetcd.api.channel import InProcessChannel
@@ -120,7 +120,7 @@ class EtcdService(MultiService):
         resolver: IResolver | None = None,
         call_links: Sequence[Callable[[EtcdServer, Identity], ICallLink]] = (),
         methods: Mapping[bytes, Method] = MappingProxyType({}),
-        pages: Mapping[bytes, IResource] = MappingProxyType({}),
+        pages: Mapping[bytes, IResource | Resource] = MappingProxyType({}),
         endpoints: Sequence[str] = (),
     ) -> None:
         super().__init__()
