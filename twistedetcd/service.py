@@ -39,7 +39,7 @@ from twistedetcd.files.descriptors import DescriptorWatch
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import ICallLink, IHTTPCarrier, IPeerTransport
 from twistedetcd.peers.choice import OnOtherClock, open_transport
-from twistedetcd.peers.tcp import TCPNetwork
+from twistedetcd.peers.tcp import ETCD_COMPATIBLE, TCPNetwork
 from twistedetcd.protocols import yielding
 from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.http1.client import HTTPClient, Page
@@ -346,7 +346,8 @@ class EtcdService(MultiService):
         descriptors.start()
         self._closers.append(descriptors.stop)
         if IHTTPCarrier.providedBy(transport):
-            transport.http = peer_site(member, clock)
+            tokens = assembly.tokens if config.peer_transport in ETCD_COMPATIBLE else None
+            transport.http = peer_site(member, clock, tokens)
         self._ports = ClientPorts(clock, config, assembly, most, measured, self._own_methods, self._own_pages)
         self._ports.setServiceParent(self._children)
         self.on_waiting("quorum")

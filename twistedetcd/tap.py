@@ -243,7 +243,7 @@ class MemberProcess(OwnProcess):
         if awaited != "lock":  # The process that holds the lock probably holds the ports too.
             # Client ports are opened only once there is a quorum, which may be much later.
             groups = [(config.client_addresses, config.socket_reuse_port), (config.http_addresses, False)]
-            if config.peer_transport == "tcp":
+            if config.peer_transport in ("auto", "tcp", "rafthttp"):
                 groups.append((config.peer_addresses, False))
             check_available(groups)
         if self._twistd and not self._twistd["nodaemon"]:

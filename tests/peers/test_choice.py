@@ -49,14 +49,14 @@ class ChoiceTests(SynchronousTestCase):
         for refused in (several, joining):
             error = self.assertRaises(ConfigError, open_transport, refused, None)
             self.assertEqual(
-                "--peer-transport=none supports only single-member clusters; use --peer-transport=tcp",
+                "--peer-transport=none supports only single-member clusters; use --peer-transport=auto",
                 str(error),
             )
 
     def test_unknown(self) -> None:
         """The names of those that there are are told."""
         error = self.assertRaises(ConfigError, open_transport, config("--peer-transport=pigeon"), None)
-        self.assertIn("unknown peer transport 'pigeon'; available: none, tcp", str(error))
+        self.assertIn("unknown peer transport 'pigeon'; available: auto, none, rafthttp, tcp", str(error))
         error = self.assertRaises(ConfigError, open_transport, config("--peer-transport=none:a=1"), None)
         self.assertEqual("--peer-transport=none has no option 'a'; available: none", str(error))
 

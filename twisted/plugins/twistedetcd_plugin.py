@@ -14,5 +14,7 @@ berkeleydb_backend = LazyPlugin(IBackendFactory, "twistedetcd.backends.berkeleyd
 lmdb_backend = LazyPlugin(IBackendFactory, "twistedetcd.backends.lmdb:LMDBFactory")
 memory_backend = LazyPlugin(IBackendFactory, "twistedetcd.backends.memory:MemoryFactory")
 no_peer_transport = LazyPlugin(IPeerTransportFactory, "twistedetcd.peers.choice:NoPeersFactory")
+auto_peer_transport = LazyPlugin(IPeerTransportFactory, "twistedetcd.peers.tcp:AutoPeersFactory")
+rafthttp_peer_transport = LazyPlugin(IPeerTransportFactory, "twistedetcd.peers.tcp:RaftHTTPPeersFactory")
 tcp_peer_transport = LazyPlugin(IPeerTransportFactory, "twistedetcd.peers.tcp:TCPPeersFactory")
 segments_log = LazyPlugin(IWALFactory, "twistedetcd.wal.factory:SegmentsFactory")

@@ -511,7 +511,7 @@ SUPPORTED: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "0",
                 "Defragment at startup if that frees at least this many megabytes; 0 disables it.",
             ),
-            Flag("peer-transport", STRING, "tcp", "Plugin that carries traffic between members."),
+            Flag("peer-transport", STRING, "auto", "Plugin that carries traffic between members."),
             Flag(
                 "fsync-in",
                 FSYNC_MODES,

@@ -111,6 +111,6 @@ def open_transport(config: Config, reactor: Any) -> IPeerTransport:
         len(config.initial_cluster) > 1 or config.initial_cluster_state == "existing"
     ):
         raise ConfigError(
-            f"--peer-transport={NOBODY} supports only single-member clusters; use --peer-transport=tcp"
+            f"--peer-transport={NOBODY} supports only single-member clusters; use --peer-transport=auto"
         )
     return IPeerTransport(factory.open(config, reactor, **options))

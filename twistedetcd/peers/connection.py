@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 from OpenSSL.SSL import Error as TLSError
 from twisted.internet.defer import Deferred, succeed
@@ -20,18 +20,18 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twistedetcd.peers.frames import PROTOCOL, FrameError, Frames, Hello, Kind, frame
+from twistedetcd.peers.limits import GREETING_SECONDS, Limits
+from twistedetcd.peers.limits import SILENCE_SECONDS as SILENCE_SECONDS
 from twistedetcd.peers.outbox import Outbox
 from twistedetcd.protocols.tcp import send_at_once
 from twistedetcd.protocols.tls.verification import refusal
 from twistedetcd.protocols.writing import has_room, write_now
 
-GREETING_SECONDS = 5.0
-"""Timeout for receiving the peer's `Hello`, including the TLS handshake."""
 UNREADABLE, BROKEN = "frames", "broken"
 """`Refused` reason codes for an invalid frame, and for a connection closed in the middle of a frame."""
+HTTP = "http"
+"""The `Refused` reason code for a peer that replies to the handshake with HTTP, as etcd does."""
 PING_SECONDS = 1.0
-SILENCE_SECONDS = 5.0
-"""Default read timeout of a peer connection; see ``--raft-read-timeout``."""
 RECEIVE_BYTES = 1 << 17
 """Bytes read from the socket per reactor iteration; more than a busy leader appends in one iteration."""
 
@@ -94,15 +94,6 @@ class Owner(Protocol):
         """Handle the loss of the connection."""
 
 
-class Limits(NamedTuple):
-    """The frame size limit and read timeout of a peer connection."""
-
-    frame_bytes_max: int
-    """Maximum frame size after the handshake."""
-    silence_seconds: float = SILENCE_SECONDS
-    """The connection is closed after receiving nothing for this long."""
-
-
 @implementer(IPushProducer)
 class PeerConnection(TwistedProtocol):
     """
@@ -142,6 +133,11 @@ class PeerConnection(TwistedProtocol):
         return self.theirs is not None and not self._over
 
     @property
+    def is_member(self) -> bool:
+        """Whether the peer port must not evict this connection."""
+        return self.open
+
+    @property
     def over(self) -> bool:
         """Whether the connection is closing or closed."""
         return self._over
@@ -164,10 +160,14 @@ class PeerConnection(TwistedProtocol):
         self._timer = self._clock.callLater(GREETING_SECONDS, self._handshake_timed_out)
         self.transport.registerProducer(self, True)
         if self._ours is not None:
-            self._write(frame(Kind.HELLO, self._ours.encode()))
+            # The newline makes an HTTP server reply at once instead of waiting for the rest of a line.
+            self._write(frame(Kind.HELLO, self._ours.encode(), b"\n"))
 
     def dataReceived(self, data: bytes) -> None:
         if self._over:
+            return
+        if self.theirs is None and not self._frames.incomplete and data.startswith(b"H"):
+            self.hang_up(Refused(HTTP, "it replies with HTTP; an etcd peer needs --peer-transport=auto"))
             return
         self._last_activity = self._clock.seconds()
         try:

@@ -10,20 +10,10 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime, IStreamClien
 from twisted.internet.protocol import Factory
 from twisted.python.failure import Failure
 
-from twistedetcd.peers.connection import Limits, Owner, PeerConnection, Refused
+from twistedetcd.peers.connection import Owner, PeerConnection, Refused
 from twistedetcd.peers.frames import Hello, Kind
+from twistedetcd.peers.limits import AGAIN_SECONDS, AGAIN_SECONDS_MAX, ATTEMPT_SECONDS, Limits
 from twistedetcd.peers.outbox import Outbox
-
-AGAIN_SECONDS = 0.1
-"""Initial reconnect delay; it doubles after each failure."""
-AGAIN_SECONDS_MAX = 1.0
-"""Maximum reconnect delay.  Half of each delay is jitter, so that members do not all dial at once."""
-ATTEMPT_SECONDS = 8.0
-"""
-Overall timeout of a connection attempt: DNS resolution may hang while another of the peer's URLs would work.
-A later attempt shares a lookup that is still in flight.  The value leaves the resolver time to fall back to
-its second name server after 5 s (``timeout`` in resolv.conf).
-"""
 
 
 class LineOwner(Protocol):

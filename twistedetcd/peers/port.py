@@ -1,47 +1,75 @@
-"""The peer listener, which serves the peer protocol and HTTP/1.1 on the same port."""
+"""The peer listener, which serves the peer protocols and HTTP/1.1 on the same port."""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IAddress, IDelayedCall, IProtocol, IProtocolFactory, IReactorTime
+from twisted.internet.interfaces import (
+    IAddress,
+    IDelayedCall,
+    IListeningPort,
+    IProtocol,
+    IProtocolFactory,
+    IReactorTime,
+    IStreamClientEndpoint,
+)
 from twisted.internet.protocol import Factory, connectionDone
 from twisted.internet.protocol import Protocol as TwistedProtocol
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.peers.connection import GREETING_SECONDS, PeerConnection
+from twistedetcd.peers.limits import GREETING_SECONDS
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.util.log_events import log_event, place
 
 CONNECTIONS_MAX = 256
 """Maximum open connections on the peer port; a further one evicts the oldest that is not from a member."""
 _HANDSHAKE = 0x16  # first byte of a TLS handshake
+_RAFT_REQUEST = re.compile(rb"[A-Z]+ /raft[/ ]")
+_RAFT_REQUEST_BYTES = len(b"OPTIONS /raft/")
 _log = Logger()
+
+
+class Network(Protocol):
+    """The network operations that the peer transport needs: listening and dialing."""
+
+    def listen(self, factory: IProtocolFactory) -> Sequence[IListeningPort]:
+        """
+        Listen on all peer URLs of this member.
+
+        Raises:
+            MemberError: A peer URL cannot be bound.
+        """
+
+    def endpoint(self, url: str) -> IStreamClientEndpoint:
+        """Return the client endpoint for a peer URL.  It must enforce its own connect timeout."""
 
 
 class PortOwner(Protocol):
     """Provides the protocols for connections that other members open to the peer port."""
 
-    def accepted(self) -> PeerConnection:
-        """Return the protocol for a connection that a member has dialed."""
+    def accepted(self) -> IProtocol:
+        """Return the protocol for a connection that a member has dialed; it has ``is_member``."""
 
 
 class PeerPortProtocol(TwistedProtocol):
-    """Dispatches a new connection to the peer protocol or to HTTP, based on its first byte."""
+    """Dispatches a new connection to a peer protocol or to the HTTP site, based on its first bytes."""
 
     transport: Any
 
     def __init__(self, factory: PeerPortFactory) -> None:
         self._factory = factory
         self._inner: IProtocol | None = None
+        self._start = b""
         self._timeout: IDelayedCall | None = None
 
     @property
     def is_member(self) -> bool:
-        """Whether the remote end has completed the peer handshake."""
-        return isinstance(self._inner, PeerConnection) and self._inner.open
+        """Whether the remote end has identified itself as a member."""
+        return getattr(self._inner, "is_member", False)
 
     def connectionMade(self) -> None:
         self._factory.connections[self] = None
@@ -49,8 +77,14 @@ class PeerPortProtocol(TwistedProtocol):
 
     def dataReceived(self, data: bytes) -> None:
         factory = self._factory
+        data = self._start + data
         if data[0] == 0:
             inner: IProtocol | None = factory.owner.accepted()
+        elif factory.rafthttp is not None and _RAFT_REQUEST.match(data):
+            inner = factory.rafthttp.accepted()
+        elif factory.rafthttp is not None and data[:1].isupper() and len(data) < _RAFT_REQUEST_BYTES:
+            self._start = data
+            return
         elif data[0] != _HANDSHAKE and factory.http is not None:
             inner = factory.http.buildProtocol(self.transport.getPeer())
         else:
@@ -95,6 +129,7 @@ class PeerPortFactory(Factory):
 
     Attributes:
         connections: The open connections, oldest first.
+        rafthttp: Handles connections whose first request is for a path under ``/raft``, if set.
     """
 
     noisy = False
@@ -105,9 +140,10 @@ class PeerPortFactory(Factory):
         self.clock = clock
         self.owner = owner
         self.http = http
+        self.rafthttp: PortOwner | None = None
         self.connections: dict[PeerPortProtocol, None] = {}
         self._complaints = complaints
-        self._ended: Deferred[None] | None = None
+        self._end_waiters: list[Deferred[None]] = []
 
     def buildProtocol(self, addr: IAddress | None) -> PeerPortProtocol | None:
         if len(self.connections) >= CONNECTIONS_MAX:
@@ -115,7 +151,7 @@ class PeerPortFactory(Factory):
             oldest = next((one for one in self.connections if not one.is_member), None)
             if oldest is None:
                 return None
-            # A flood cannot lock a member out: its `Hello` arrives before its connection is the oldest.
+            # A flood cannot lock a member out: its handshake arrives before its connection is the oldest.
             self.lost(oldest)
             oldest.transport.abortConnection()
         return PeerPortProtocol(self)
@@ -123,15 +159,15 @@ class PeerPortFactory(Factory):
     def lost(self, connection: PeerPortProtocol) -> None:
         """Stop tracking a closed connection."""
         self.connections.pop(connection, None)
-        if self._ended is not None and not self.connections:
-            ended, self._ended = self._ended, None
-            ended.callback(None)
+        while self._end_waiters and not self.connections:
+            self._end_waiters.pop().callback(None)
 
     def end(self) -> Deferred[None]:
         """Close all connections; the Deferred fires once none is left."""
         if not self.connections:
             return succeed(None)
-        self._ended = ended = Deferred[None]()
+        ended = Deferred[None]()
+        self._end_waiters.append(ended)
         for connection in list(self.connections):
             connection.transport.abortConnection()
         return ended

@@ -14,15 +14,10 @@ from twistedetcd.errors import Code, EtcdError, TimeoutError, TooManyRequestsErr
 from twistedetcd.interfaces import IRaftReceiver
 from twistedetcd.peers.connection import PeerConnection
 from twistedetcd.peers.frames import FrameError, Kind, frame
+from twistedetcd.peers.limits import ANSWER_BYTES_MAX, ASKS_MAX, QUESTION_BYTES_MAX
 
-ASKS_MAX = 1000
-"""Maximum outgoing peer RPCs in flight; further ones fail immediately."""
 ANSWERING_MAX = 1000
 """Maximum incoming peer RPCs handled concurrently; further ones are rejected."""
-QUESTION_BYTES_MAX = 64 * 1024
-"""Maximum size of a peer RPC request frame."""
-ANSWER_BYTES_MAX = 8 << 20
-"""Maximum size of a peer RPC response; a larger one is replaced by an error."""
 
 _NUMBER = struct.Struct(">Q")
 _log = Logger()

@@ -20,19 +20,13 @@ from twisted.python.failure import Failure
 
 from twistedetcd.errors import EtcdError, MemberError
 from twistedetcd.interfaces import IImage, IImageSink, IRaftReceiver
-from twistedetcd.peers.connection import Limits, Owner, PeerConnection, Refused
+from twistedetcd.peers.connection import Owner, PeerConnection, Refused
 from twistedetcd.peers.frames import FrameError, Hello, Kind, frame
+from twistedetcd.peers.limits import FINISH_SECONDS_MAX, PIECE_BYTES, PIECE_SECONDS, Limits
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.raft.types import Message
 from twistedetcd.util.checksum import crc32c
 from twistedetcd.wire import decode_message, encode_message
-
-PIECE_BYTES = 64 * 1024
-"""Snapshot data is batched into frames of at least this size, one per reactor iteration."""
-PIECE_SECONDS = 0.01
-"""Time budget for filling a snapshot frame, after which a shorter one is sent."""
-FINISH_SECONDS_MAX = 900.0
-"""Time allowed for the receiver to load and acknowledge a snapshot; it must still reply to pings."""
 
 _END = struct.Struct(">QI")
 _log = Logger()

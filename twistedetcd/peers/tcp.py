@@ -1,4 +1,4 @@
-"""The ``--peer-transport tcp`` plugin, which runs `twistedetcd.peers.transport` over real sockets."""
+"""The built-in ``--peer-transport`` plugins, which run the peer protocols over real sockets."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ from zope.interface import implementer
 from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import IPeerTransportFactory, PluginOption
-from twistedetcd.peers.connection import SILENCE_SECONDS
+from twistedetcd.peers.auto import AutoTransport
+from twistedetcd.peers.limits import SILENCE_SECONDS, Limits
+from twistedetcd.peers.rafthttp.headers import Advertised
+from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
 from twistedetcd.peers.transport import PeerTransport
 from twistedetcd.protocols.tls import ClientTLS, TLSFileError, TLSOptions
 from twistedetcd.protocols.tls.addresses import SystemNames, address_problem
@@ -39,11 +42,13 @@ DIAL_SECONDS = 2.0
 FRAME_BYTES_MAX = 16 << 20
 """Maximum peer frame size, unless ``--max-request-bytes`` requires more."""
 LISTEN_BACKLOG = 128
+ETCD_COMPATIBLE = ("auto", "rafthttp")
+"""The names of the transports that etcd members can connect to."""
 
 
 class TCPNetwork:
     """
-    Dials and listens on the sockets of a reactor; see `twistedetcd.peers.transport.Network`.
+    Dials and listens on the sockets of a reactor; see `twistedetcd.peers.port.Network`.
 
     Args:
         config: The member's configuration.
@@ -144,19 +149,49 @@ class TCPPeersFactory:
     """The plugin factory for ``--peer-transport tcp``."""
 
     name = "tcp"
-    help = "Connect to peers over TCP, with TLS for https URLs."
+    help = "Only twistedetcd's own protocol, over TCP with TLS for https URLs."
     options: ClassVar[dict[str, PluginOption]] = {}
 
     def open(self, config: Any, reactor: Any, **options: Any) -> PeerTransport:
         """See `IPeerTransportFactory.open`."""
         network = TCPNetwork(config, reactor)
-        return PeerTransport(
-            reactor,
-            network,
-            random.random,
-            ETCD_VERSION,
-            max(FRAME_BYTES_MAX, 4 * config.max_request_bytes),
-            GivingWay(),
-            # Write progress also counts as activity, so one timeout covers both directions.
-            max(SILENCE_SECONDS, min(config.raft_read_timeout_seconds, config.raft_write_timeout_seconds)),
-        )
+        bytes_max, seconds = _limits(config)
+        return PeerTransport(reactor, network, random.random, ETCD_VERSION, bytes_max, GivingWay(), seconds)
+
+
+@implementer(IPlugin, IPeerTransportFactory)
+class RaftHTTPPeersFactory:
+    """The plugin factory for ``--peer-transport rafthttp``."""
+
+    name = "rafthttp"
+    help = "Only etcd's peer protocol."
+    options: ClassVar[dict[str, PluginOption]] = {}
+
+    def open(self, config: Any, reactor: Any, **options: Any) -> RaftHTTPTransport:
+        """See `IPeerTransportFactory.open`."""
+        network = TCPNetwork(config, reactor)
+        advertised = Advertised(ETCD_VERSION, config.initial_advertise_peer_urls)
+        return RaftHTTPTransport(reactor, network, advertised, _limits(config))
+
+
+@implementer(IPlugin, IPeerTransportFactory)
+class AutoPeersFactory:
+    """The plugin factory for ``--peer-transport auto``."""
+
+    name = "auto"
+    help = "twistedetcd's protocol with the peers that speak it, and etcd's with the others."
+    options: ClassVar[dict[str, PluginOption]] = {}
+
+    def open(self, config: Any, reactor: Any, **options: Any) -> AutoTransport:
+        """See `IPeerTransportFactory.open`."""
+        network = TCPNetwork(config, reactor)
+        advertised = Advertised(ETCD_VERSION, config.initial_advertise_peer_urls)
+        return AutoTransport(reactor, network, random.random, advertised, _limits(config), GivingWay())
+
+
+def _limits(config: Config) -> Limits:
+    return Limits(
+        max(FRAME_BYTES_MAX, 4 * config.max_request_bytes),
+        # Write progress also counts as activity, so one timeout covers both directions.
+        max(SILENCE_SECONDS, min(config.raft_read_timeout_seconds, config.raft_write_timeout_seconds)),
+    )

@@ -12,7 +12,7 @@ A peer is active while both classes of traffic have a connection, inbound or out
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Protocol
+from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredList, fail, maybeDeferred, succeed
 from twisted.internet.interfaces import (
@@ -20,7 +20,6 @@ from twisted.internet.interfaces import (
     IListeningPort,
     IProtocolFactory,
     IReactorTime,
-    IStreamClientEndpoint,
 )
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -37,17 +36,16 @@ from twistedetcd.interfaces import (
 )
 from twistedetcd.peers.connection import (
     BROKEN,
-    SILENCE_SECONDS,
     UNREADABLE,
-    Limits,
     Owner,
     PeerConnection,
     Refused,
 )
 from twistedetcd.peers.dialing import Line
 from twistedetcd.peers.frames import FrameError, Hello, Kind, Lane, frame
+from twistedetcd.peers.limits import SILENCE_SECONDS, Limits
 from twistedetcd.peers.peer import Peer
-from twistedetcd.peers.port import PeerPortFactory
+from twistedetcd.peers.port import Network, PeerPortFactory
 from twistedetcd.peers.rpc import PeerRPC
 from twistedetcd.peers.snapshots import IncomingImage, OutgoingImage
 from twistedetcd.protocols.log_limit import LogLimiter
@@ -63,21 +61,6 @@ EARLIER_SECONDS = 1.0
 _USUAL = frozenset({"again", "stopped", "silence", BROKEN})
 """Reason codes of ordinary disconnects, which are not logged as rejected connections."""
 _STOPPED = Refused("stopped", "this member stops")
-
-
-class Network(Protocol):
-    """The network operations that the peer transport needs: listening and dialing."""
-
-    def listen(self, factory: IProtocolFactory) -> Sequence[IListeningPort]:
-        """
-        Listen on all peer URLs of this member.
-
-        Raises:
-            MemberError: A peer URL cannot be bound.
-        """
-
-    def endpoint(self, url: str) -> IStreamClientEndpoint:
-        """Return the client endpoint for a peer URL.  It must enforce its own connect timeout."""
 
 
 @implementer(IPeerTransport, IHTTPCarrier, IPeerObservatory)

@@ -124,7 +124,7 @@ class Assembly:
         consensus = self._consensus(state, storage)
         controllers = self._controllers(state, storage, consensus)
         self.member: EtcdServer = EtcdServer(host.clock, state, storage, consensus, controllers)
-        tokens = self._tokens()
+        self.tokens = tokens = self._tokens()
         closers.append(tokens.stop)
         identity = Identity(state.auth, tokens, config.client_cert_auth)
         links = self._call_links(identity)

@@ -61,7 +61,7 @@ class Page(Resource):
         if not self.serves(request.path):
             return error(request, 404, b"404 page not found\n")
         if self.methods is not None and request.method not in self.methods:
-            request.setHeader(b"Allow", b"GET")
+            request.setHeader(b"Allow", self.methods[0])
             return error(request, 405, b"Method Not Allowed\n")
         return self.get(request)
 

@@ -17,8 +17,10 @@ from twistedetcd.api.http.cors import OriginPolicy
 from twistedetcd.api.http.debug import Debug
 from twistedetcd.api.http.gateway.resource import Gateway
 from twistedetcd.api.http.page import Page, error, later, text
+from twistedetcd.api.http.peer_routes import rpc_pages
 from twistedetcd.api.http.probes import Results, probes, reason_of
 from twistedetcd.api.metrics import CONTENT_TYPE, Metrics
+from twistedetcd.api.security.identity import Tokens
 from twistedetcd.config import ETCD_VERSION
 from twistedetcd.errors import MemberError
 from twistedetcd.protocols.grpc.counting import CallCounters
@@ -162,7 +164,25 @@ def scraped_site(
     return BoundedSite(_Root(member, pages, None), clock)
 
 
-def peer_site(member: EtcdServer, clock: IReactorTime) -> Site:
-    """Build the peer port's site: ``/members``, ``/version`` and ``/downgrade/enabled``."""
+class _PeerRoot(Resource):
+    """Selects an endpoint by the whole path, because several share their first segment."""
+
+    def __init__(self, member: EtcdServer, pages: Sequence[Page]) -> None:
+        super().__init__()
+        self._pages = pages
+        self._elsewhere = Page(member)
+
+    def getChild(self, path: bytes, request: Request) -> Resource:
+        return next((page for page in self._pages if page.serves(request.path)), self._elsewhere)
+
+
+def peer_site(member: EtcdServer, clock: IReactorTime, tokens: Tokens | None = None) -> Site:
+    """
+    Build the peer port's site: ``/members``, ``/version`` and ``/downgrade/enabled``.
+
+    With ``tokens``, it also serves the peer RPCs of etcd members; see `rpc_pages`.
+    """
     pages = [_Members(member), _Version(member), _Downgrade(member)]
-    return BoundedSite(_Root(member, pages, None), clock)
+    if tokens is not None:
+        pages += rpc_pages(member, tokens)
+    return BoundedSite(_PeerRoot(member, pages), clock, Bodies((b"/leases", b"/members"), BODY_BYTES_MAX))

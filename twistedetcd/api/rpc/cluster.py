@@ -68,7 +68,9 @@ class ClusterAPI:
 
     def member_promote(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Promote a learner through the leader."""
-        promoted = self._member.clustering.membership.promote(request.ID)
+        terms = call.request.terms
+        token = terms.token if terms is not None and self._access.auth.enabled else None
+        promoted = self._member.clustering.membership.promote(request.ID, token)
         response = rpc_pb2.MemberPromoteResponse()
         answer(call, promoted.addCallback(lambda members: self._response(response, members)))
 

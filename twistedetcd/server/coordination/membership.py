@@ -25,6 +25,7 @@ from twistedetcd.cluster.reconfig import (
 )
 from twistedetcd.errors import (
     BadAnswerError,
+    Code,
     EtcdError,
     MemberNotFoundError,
     MemberNotLearnerError,
@@ -42,6 +43,9 @@ CHANGES_MAX = 100  # membership changes in flight
 CONTEXT_BYTES_MAX = 64 * 1024  # size of an encoded member, mostly its peer URLs
 PROMOTE = "promote"
 """The peer RPC that promotes a learner: takes its id in eight bytes and returns all members as JSON."""
+PROMOTE_WITH_TOKEN = "promote-with-token"
+"""`PROMOTE` with the client's auth token appended.  Only etcd supports it; it authorizes again."""
+TOKEN_LENGTH_MAX = 8192  # keeps that RPC within a transport's request limit
 
 
 _NAMES: dict[int, str] = {
@@ -120,9 +124,19 @@ class Membership:
         member = Member(number, tuple(peer_urls))
         return self._propose(ConfChangeType.UPDATE_NODE, number, member.to_context())
 
-    def promote(self, number: int) -> Deferred[list[Member]]:
-        """Ask the leader to promote a learner to a voter; fires with all members."""
-        return self._peers.ask_leader(PROMOTE, number.to_bytes(8, "big"), ask_once=True).addCallback(_members)
+    def promote(self, number: int, token: str | None = None) -> Deferred[list[Member]]:
+        """Ask the leader to promote a learner; fires with all members.  etcd needs the client's token."""
+        return Deferred.fromCoroutine(self._ask_to_promote(number.to_bytes(8, "big"), token))
+
+    async def _ask_to_promote(self, body: bytes, token: str | None) -> list[Member]:
+        ask = self._peers.ask_leader
+        if token and len(token) <= TOKEN_LENGTH_MAX:
+            try:
+                return _members(await ask(PROMOTE_WITH_TOKEN, body + token.encode(), ask_once=True))
+            except EtcdError as error:
+                if error.code is not Code.UNIMPLEMENTED:
+                    raise
+        return _members(await ask(PROMOTE, body, ask_once=True))
 
     def _answer_promote(self, body: bytes) -> Deferred[bytes]:
         try:

@@ -1,0 +1,260 @@
+"""etcd's peer protocol: its wire format, bad input, and the choice of a protocol for each peer."""
+
+from itertools import permutations
+
+from twisted.internet.protocol import Factory, Protocol
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.peers.test_port import CLUSTER, MESSAGE, OTHER, OURS, THEIRS, PeerPortCase
+from tests.peers.test_rafthttp_conformance import make_transport
+from twistedetcd.errors import UnsupportedError
+from twistedetcd.peers.limits import Limits
+from twistedetcd.peers.port import CONNECTIONS_MAX
+from twistedetcd.peers.rafthttp.codec import Decoder, Stream, encode, keepalive
+from twistedetcd.peers.rafthttp.connection import STALL_SECONDS
+from twistedetcd.peers.rafthttp.transport import UNKNOWN_SENDERS_MAX
+from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Snapshot
+from twistedetcd.testing.receiver import GivenImage, RecordingReceiver
+from twistedetcd.wire import encode_entry, encode_message
+
+BYTES_MAX = 10_000
+URLS = [f"http://member/{THEIRS:x}"]
+STREAM = f"GET /raft/stream/message/{THEIRS:x}"
+SNAPSHOT = Message(MessageType.SNAP, OURS, THEIRS, 3, snapshot=Snapshot(7, 3, ConfState(voters=(OURS,))))
+REPLY = Message(MessageType.HEARTBEAT_RESP, THEIRS, OURS, 3)
+HUGE = (1 << 40).to_bytes(8)
+
+
+def request(start, body=b"", **changed):
+    """Return a request as etcd sends it."""
+    headers = {
+        "host": "member",
+        "content_length": len(body),
+        "x_etcd_cluster_id": f"{CLUSTER:x}",
+        "x_server_from": f"{THEIRS:x}",
+        "x_server_version": "3.6.17",
+        "x_min_cluster_version": "3.0.0",
+        "x_peerurls": URLS[0],
+        "x_raft_to": f"{OURS:x}",
+        **changed,
+    }
+    lines = "".join(f"{name.replace('_', '-')}: {value}\r\n" for name, value in headers.items())
+    return f"{start} HTTP/1.1\r\n{lines}\r\n".encode() + body
+
+
+def response(status, body=b"", length=None):
+    """Return a response as etcd sends it."""
+    head = b"HTTP/1.1 %d X\r\nX-Server-Version: 3.6.17\r\nContent-Length: %d\r\n\r\n"
+    return head % (status, length or len(body)) + body
+
+
+def continuation(*entries, commit=0):
+    """Return an append in the abbreviated form."""
+    fields = [len(data).to_bytes(8) + data for data in map(encode_entry, entries)]
+    return b"".join([b"\1", len(entries).to_bytes(8), *fields, commit.to_bytes(8)])
+
+
+class CodecTests(SynchronousTestCase):
+    def test_continuation(self):
+        """An abbreviated append follows the last entry of the previous one, across keepalives."""
+        entries = [Entry(3, index, b"x") for index in (5, 6, 7)]
+        first = Message(MessageType.APP, OURS, THEIRS, 3, 2, 4, (entries[0],))
+        data = encode(Stream.APPEND, first) + b"\0" + continuation(*entries[1:]) + continuation(commit=7)
+        decoder = Decoder(Stream.APPEND, BYTES_MAX, THEIRS, OURS)
+        expected = [
+            first,
+            first._replace(log_term=3, index=5, entries=tuple(entries[1:])),
+            first._replace(log_term=3, index=7, entries=(), commit=7),
+        ]
+        self.assertEqual(expected, [message for byte in data for message in decoder.receive(bytes([byte]))])
+
+    def test_hidden_from_raft(self):
+        """Keepalives and the empty snapshot field of etcd 3.5 are dropped."""
+        padded = MESSAGE._replace(snapshot=Snapshot(0, 0, ConfState()))
+        data = keepalive(Stream.MESSAGE) + encode(Stream.MESSAGE, padded)
+        self.assertEqual([MESSAGE], list(Decoder(Stream.MESSAGE, BYTES_MAX).receive(data)))
+
+    def test_limits(self):
+        """An excessive length, count or total size, or an unknown record type, is rejected at once."""
+        many = continuation(*[Entry(1, 1, bytes(BYTES_MAX // 2))] * 2)
+        for data in (b"\2" + HUGE, b"\1" + HUGE, b"\1" + (1).to_bytes(8) + HUGE, many[:-100], b"\3"):
+            self.assertRaises(ValueError, list, Decoder(Stream.APPEND, BYTES_MAX).receive(data))
+
+
+class AutoCase(PeerPortCase):
+    def make(self, member):
+        return make_transport("auto", self.network, member, Limits(BYTES_MAX))
+
+    def serve(self, reply):
+        """Act as the peer, replying to each read with ``reply``; return the list of reads."""
+        reads = []
+
+        class Canned(Protocol):
+            def dataReceived(self, data):
+                reads.append(data)
+                self.transport.write(reply)
+
+        self.network.listen(THEIRS, Factory.forProtocol(Canned))
+        return reads
+
+    def assert_logged_once(self, text):
+        self.assertEqual(1, sum(text in line for line in self.warnings()), self.warnings())
+
+
+class BadInputTests(AutoCase):
+    def assert_rejected(self, status, data):
+        before = len(self.warnings())
+        self.host = getattr(self, "host", 0) + 1  # the log is limited per host
+        for _ in range(2):
+            client = self.knock(data, self.host, seconds=3)
+            self.assertEqual(b"HTTP/1.1 %d" % status, client.received[:12], data)
+            self.assertIn(b"x-server-version", client.received)
+            self.assertIsNotNone(client.ended)
+        self.assertEqual(before + 1, len(self.warnings()), self.warnings())
+        self.assertEqual(([], []), (self.receiver.messages, self.receiver.sinks))
+
+    def test_headers(self):
+        """Each route rejects another cluster, version or recipient with etcd's status and one log line."""
+        for start in (STREAM, "POST /raft", "POST /raft/snapshot", "POST /raft/rpc/time"):
+            self.assert_rejected(412, request(start, x_etcd_cluster_id="bad"))
+            self.assert_rejected(412, request(start, x_server_version="2.3.0"))
+            self.assert_rejected(412, request(start, x_server_version="?"))
+            self.assert_rejected(412, request(start, x_min_cluster_version="4.0.0"))
+            self.assert_rejected(412, request(start, x_raft_to="9"))
+            self.assert_rejected(405, request("PUT " + start.split()[1]))
+
+    def test_senders(self):
+        """An unknown sender gets no stream, and a removed one gets the statuses that stop etcd."""
+        self.assert_rejected(404, request(STREAM))
+        self.assert_rejected(404, request("GET /raft/stream/message/-1"))
+        self.receiver.removed_members.add(THEIRS)
+        self.assert_rejected(410, request(STREAM))
+        self.assert_rejected(403, request("POST /raft", encode_message(MESSAGE)))
+        self.assert_rejected(403, request("POST /raft/snapshot", encode(Stream.MESSAGE, SNAPSHOT)))
+
+    def test_bodies(self):
+        """Undecodable and oversized bodies are rejected without waiting for their end."""
+        self.assert_rejected(400, request("POST /raft", b"\xff"))
+        self.assert_rejected(400, request("POST /raft", bytes(BYTES_MAX + 1), content_length=1 << 40))
+        self.assert_rejected(400, request("POST /raft/snapshot", HUGE, content_length=1 << 40))
+        self.assert_rejected(400, request("POST /raft/snapshot", encode(Stream.MESSAGE, MESSAGE)))
+        self.assert_rejected(400, request("POST /raft/snapshot", encode(Stream.MESSAGE, SNAPSHOT)[:-1]))
+        self.assert_rejected(400, request("POST /raft", padding="x" * 200_000))
+
+    def test_truncated_snapshot(self):
+        """A snapshot whose sender disconnects or falls silent is discarded, with one log line each."""
+        data = request("POST /raft/snapshot", encode(Stream.MESSAGE, SNAPSHOT) + b"data")[:-1]
+        self.knock(data).transport.loseConnection()
+        self.assertIsNotNone(self.knock(data, seconds=STALL_SECONDS + 2).ended)
+        self.assertEqual([["abort"], ["abort"]], [sink.ends for sink in self.receiver.sinks])
+        self.assertEqual([True, True], ["truncated" in line for line in self.warnings()])
+
+    def test_peer_stops_reading(self):
+        """A stream that is not read is closed, and a snapshot is not read far ahead of its receiver."""
+        self.serve(b"")
+        self.transport.add_peer(THEIRS, URLS)
+        client = self.knock(request(STREAM))
+        self.network.stall(THEIRS)
+        self.transport.send([REPLY._replace(context=bytes(100_000))])
+        image = GivenImage([bytes(100_000)] * 10, self.fail)
+        self.transport.send_snapshot(SNAPSHOT._replace(to=THEIRS), image)
+        self.clock.advance(STALL_SECONDS + 2)
+        self.assertIsNotNone(client.ended)
+        self.assertEqual(([THEIRS], [(THEIRS, False)]), (self.receiver.lost, self.receiver.reports))
+        self.assert_logged_once("lost TCP streaming connection")
+        self.assert_logged_once("snapshot to member 2222: peer has not read")
+
+    def test_data_after_stream_request(self):
+        """Data behind a request that is still being served closes the connection instead of piling up."""
+        self.transport.add_peer(THEIRS, URLS)
+        self.assertIsNotNone(self.knock(request(STREAM) + b"more").ended)
+
+    def test_oversized_stream_record(self):
+        """A peer that keeps sending an oversized length is disconnected each time, and logged once."""
+        self.serve(response(200, b"\2" + HUGE, length=1 << 50))
+        self.transport.add_peer(THEIRS, URLS)
+        self.clock.advance(3)
+        self.assertGreater(self.transport.statistics()[THEIRS].received_failures, 2)
+        self.assert_logged_once("larger than")
+
+    def test_unknown_senders_are_bounded(self):
+        """Only the most recent unknown senders can be replied to."""
+        reads = self.serve(response(204))
+        senders = range(1, 2 * UNKNOWN_SENDERS_MAX)
+        for sender in senders:
+            self.knock(request("POST /raft", encode_message(MESSAGE), x_server_from=f"{sender:x}"))
+        self.transport.send([REPLY._replace(to=sender) for sender in senders])
+        self.clock.advance(1)
+        self.assertEqual(UNKNOWN_SENDERS_MAX, len(reads))
+
+    def test_flood_spares_streams(self):
+        """Idle connections do not evict a member's stream."""
+        self.transport.add_peer(THEIRS, URLS)
+        stream = self.knock(request(STREAM))
+        flood = [self.knock(request("GET /raft/probing"), OTHER, 0.002) for _ in range(CONNECTIONS_MAX + 1)]
+        self.assertIsNotNone(flood[0].ended)
+        self.assertIsNone(stream.ended)
+
+    def test_forbidden(self):
+        """A 403 stops this member only if it is about this member's own removal."""
+        self.knock(request("POST /raft", encode_message(MESSAGE)))
+        for text, sender, removals in ((b"mismatch", OURS, 0), (b"removed", OTHER, 0), (b"removed", OURS, 1)):
+            self.serve(response(403, text))
+            self.transport.send([REPLY._replace(sender=sender)])
+            self.clock.advance(5)
+            self.assertEqual(removals, self.receiver.removals)
+
+
+class ChoiceTests(AutoCase):
+    def test_etcd_is_identified(self):
+        """The capabilities of etcd are known by its first message, even if that arrives byte by byte."""
+        asked = []
+        self.receiver.on_message = lambda _: asked.append(self.transport.ask(THEIRS, "capabilities", b"", 1))
+        client = self.knock()
+        for byte in request("POST /raft", encode_message(MESSAGE)):
+            client.transport.write(bytes([byte]))
+            self.clock.advance(0.002)
+        self.assertEqual(b"etcd", self.successResultOf(asked[0]))
+        self.failureResultOf(self.transport.ask(THEIRS, "appliers", b"", 1), UnsupportedError)
+
+    def swap(self, dials_back):
+        self.transport.add_peer(THEIRS, URLS)
+        since = 0
+        for name in [name for pair in permutations(["tcp", "rafthttp", "auto"], 2) for name in pair]:
+            other, receiver = make_transport(name, self.network, THEIRS), RecordingReceiver(THEIRS, CLUSTER)
+            other.http = Factory.forProtocol(_NotFound)
+            other.add_peer(OURS, [f"http://member/{OURS if dials_back else OTHER:x}"])
+            other.start(receiver)
+            self.clock.advance(4)
+            self.assertGreater(self.transport.active_since(THEIRS), since, name)
+            since = self.transport.active_since(THEIRS)
+            self.assertEqual(name == "rafthttp", THEIRS in self.transport._rafthttp.peers)
+            self.transport.send([REPLY])
+            other.send([MESSAGE])
+            self.clock.advance(1)
+            self.assertEqual(([REPLY], MESSAGE), (receiver.messages, self.receiver.messages.pop()))
+            other.stop()
+            self.clock.advance(1)
+
+    def test_swap(self):
+        """The protocol follows a peer whose program is replaced, and is the native one where possible."""
+        self.swap(dials_back=True)
+
+    def test_swap_without_inbound_connections(self):
+        """The protocol also follows a peer that cannot dial this member."""
+        self.swap(dials_back=False)
+
+    def test_unrelated_server(self):
+        """An HTTP server that speaks neither protocol is retried with a delay, and logged once."""
+        reads = self.serve(_NotFound.reply)
+        self.transport.add_peer(THEIRS, URLS)
+        self.clock.advance(30)
+        self.assertLess(len(reads), 300)
+        self.assertEqual(1, len(self.warnings()))
+
+
+class _NotFound(Protocol):
+    reply = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"
+
+    def dataReceived(self, data):
+        self.transport.write(self.reply)

@@ -1,0 +1,55 @@
+"""etcd's peer protocol and the choice between both protocols pass the transport conformance suite."""
+
+from tests.peers import test_transport
+from twistedetcd.peers.auto import AutoTransport
+from twistedetcd.peers.limits import Limits
+from twistedetcd.peers.rafthttp.headers import Advertised
+from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
+from twistedetcd.peers.transport import PeerTransport
+from twistedetcd.testing.peertransport import ONE
+
+LIMITS = Limits(test_transport.FRAME_BYTES_MAX)
+
+
+def make_transport(name, network, member, limits=LIMITS):
+    """Return what ``--peer-transport`` calls ``name``, on an in-memory network."""
+    clock, place = network.clock, network.at(member)
+    advertised = Advertised("3.6.0", [f"http://member/{member:x}"])
+    if name == "tcp":
+        return PeerTransport(clock, place, lambda: 0.5, advertised.version, limits.frame_bytes_max)
+    if name == "auto":
+        return AutoTransport(clock, place, lambda: 0.5, advertised, limits)
+    return RaftHTTPTransport(clock, place, advertised, limits)
+
+
+class RaftHTTPTests(test_transport.PeerTransportTests):
+    """All members speak only etcd's protocol."""
+
+    first = others = "rafthttp"
+
+    def make(self, member):
+        return make_transport(self.first if member == ONE else self.others, self.network, member)
+
+
+class RaftHTTPResetTests(RaftHTTPTests):
+    """A partition resets the connections."""
+
+    resets = True
+
+
+class AutoTests(RaftHTTPTests):
+    """All members speak both protocols."""
+
+    first = others = "auto"
+
+
+class AutoSenderTests(RaftHTTPTests):
+    """Only the sender speaks both protocols."""
+
+    first = "auto"
+
+
+class AutoReceiverTests(RaftHTTPTests):
+    """Only the receivers speak both protocols."""
+
+    others = "auto"

@@ -1,0 +1,150 @@
+"""The peer port's endpoints through which etcd members make peer RPCs: leases, promotion and hashes."""
+
+from __future__ import annotations
+
+import json
+import re
+
+from google.protobuf.message import DecodeError
+from twisted.internet.defer import Deferred
+from twisted.web.http import Request
+
+from twistedetcd import errors
+from twistedetcd.api.http.page import Page, error, later
+from twistedetcd.api.rpc.lease import TIME_TO_LIVE
+from twistedetcd.api.security.identity import Tokens
+from twistedetcd.auth.store import NOBODY
+from twistedetcd.pb.lease_pb2 import LeaseInternalRequest, LeaseInternalResponse
+from twistedetcd.pb.rpc_pb2 import (
+    HashKVResponse,
+    LeaseKeepAliveRequest,
+    LeaseKeepAliveResponse,
+    LeaseTimeToLiveResponse,
+)
+from twistedetcd.server.coordination.membership import PROMOTE
+from twistedetcd.server.corruption import HASH_KV
+from twistedetcd.server.leases import RENEW
+from twistedetcd.server.member import EtcdServer
+
+REQUESTS_MAX = 1000
+"""Maximum requests in flight per endpoint, including those whose connection has closed."""
+_CLUSTER_ID = b"X-Etcd-Cluster-ID"
+_STATUSES = {
+    errors.LeaseNotFoundError.message: 404,
+    errors.MemberNotFoundError.message: 404,
+    errors.MemberNotLearnerError.message: 412,
+    errors.LearnerNotReadyError.message: 412,
+    errors.TimeoutError.message: 408,
+    errors.CompactedError.message: 400,
+    errors.FutureRevisionError.message: 400,
+}
+_TEXTS = {errors.MemberNotLearnerError.message: "membership: can only promote a learner member"}
+"""Where etcd matches a text other than the one that clients get."""
+
+
+class _RPCPage(Page):
+    """Translates an HTTP request into a peer RPC to this member."""
+
+    methods: tuple[bytes, ...] = (b"POST",)
+    content_type = b"application/protobuf"
+    _in_flight = 0
+
+    def get(self, request: Request) -> bytes | int:
+        cluster = b"%x" % self._member.cluster_id
+        request.setHeader(_CLUSTER_ID, cluster)
+        if request.getHeader(_CLUSTER_ID) not in (None, cluster):
+            return error(request, 412, b"cluster ID mismatch\n")
+        if self._in_flight >= REQUESTS_MAX:
+            return error(request, 503, b"too many requests\n")
+        return later(request, Deferred.fromCoroutine(self._respond(request)))
+
+    async def _respond(self, request: Request) -> bytes:
+        assert request.content is not None, "the request is complete"
+        self._in_flight += 1
+        try:
+            body = await self._answer(request, request.content.read())
+        except DecodeError:
+            return error(request, 400, b"malformed request body\n")
+        except errors.EtcdError as failed:
+            text = _TEXTS.get(failed.message, failed.message)
+            return error(request, _STATUSES.get(failed.message, 500), f"{text}\n".encode())
+        finally:
+            self._in_flight -= 1
+        request.setHeader(b"Content-Type", self.content_type)
+        request.setHeader(b"Content-Length", b"%d" % len(body))
+        return body
+
+    async def _answer(self, request: Request, body: bytes) -> bytes:
+        raise NotImplementedError
+
+    def _call(self, kind: str, body: bytes) -> Deferred[bytes]:
+        return self._member.clustering.peers.answer(0, kind, body)  # etcd does not identify the sender
+
+
+class _Renew(_RPCPage):
+    path = b"/leases"
+
+    async def _answer(self, request: Request, body: bytes) -> bytes:
+        lease = LeaseKeepAliveRequest.FromString(body).ID
+        ttl = int.from_bytes(await self._call(RENEW, lease.to_bytes(8, signed=True)), signed=True)
+        if ttl <= 0:
+            raise errors.LeaseNotFoundError
+        return LeaseKeepAliveResponse(ID=lease, TTL=ttl).SerializeToString()
+
+
+class _TimeToLive(_RPCPage):
+    path = b"/leases/internal"
+
+    async def _answer(self, request: Request, body: bytes) -> bytes:
+        asked = LeaseInternalRequest.FromString(body).LeaseTimeToLiveRequest
+        found = LeaseTimeToLiveResponse.FromString(await self._call(TIME_TO_LIVE, asked.SerializeToString()))
+        if not found.grantedTTL:
+            raise errors.LeaseNotFoundError
+        found.header.SetInParent()  # etcd fills in the header without checking that it exists
+        return LeaseInternalResponse(LeaseTimeToLiveResponse=found).SerializeToString()
+
+
+class _Hash(_RPCPage):
+    path = b"/members/hashkv"
+    methods = (b"GET",)
+    content_type = b"application/json"
+
+    async def _answer(self, request: Request, body: bytes) -> bytes:
+        try:
+            revision = max(0, json.loads(body).get("revision", 0)).to_bytes(8, signed=True)
+        except (ValueError, TypeError, AttributeError, OverflowError, RecursionError) as invalid:
+            raise DecodeError from invalid
+        found = HashKVResponse.FromString(await self._call(HASH_KV, revision))
+        fields = {name: getattr(found, name) for name in ("hash", "compact_revision", "hash_revision")}
+        # etcd crashes without a header, and raises CORRUPT if its revision is above the leader's.
+        return json.dumps({"header": {"revision": found.hash_revision}, **fields}).encode()
+
+
+class _Promote(_RPCPage):
+    path = b"/members/promote/"
+    content_type = b"application/json"
+
+    def __init__(self, member: EtcdServer, tokens: Tokens) -> None:
+        super().__init__(member)
+        self._tokens = tokens
+
+    def serves(self, path: bytes) -> bool:
+        return path.startswith(self.path)
+
+    async def _answer(self, request: Request, body: bytes) -> bytes:
+        number = request.path.removeprefix(self.path)
+        if not re.fullmatch(b"[0-9]{1,20}", number) or int(number) >> 64:
+            raise errors.MemberNotFoundError
+        token = request.getHeader(b"Authorization")
+        await self._member.caught_up()
+        if self._member.auth.enabled:
+            caller = self._tokens.caller(token.decode("latin-1")) if token else NOBODY
+            if caller is None:
+                raise errors.InvalidAuthTokenError
+            self._member.auth.check_root(caller)
+        return await self._call(PROMOTE, int(number).to_bytes(8))
+
+
+def rpc_pages(member: EtcdServer, tokens: Tokens) -> list[Page]:
+    """Return the endpoints; ``tokens`` identifies the client on whose behalf a learner is promoted."""
+    return [_Renew(member), _TimeToLive(member), _Hash(member), _Promote(member, tokens)]

@@ -1,0 +1,144 @@
+"""
+The default peer transport, which serves both protocols on one port and chooses one for each peer.
+
+A peer starts on the native protocol.  It moves to etcd's when it sends a request in that protocol, or replies
+to the native handshake with an HTTP error.  It moves back when it sends the native handshake, or refuses a
+stream as only twistedetcd does.  So the choice follows a peer whose program is replaced.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
+
+from twistedetcd.interfaces import IImage, IRaftReceiver, PeerStatistics
+from twistedetcd.peers.connection import HTTP, PeerConnection, Refused
+from twistedetcd.peers.dialing import Line
+from twistedetcd.peers.frames import Hello
+from twistedetcd.peers.limits import AGAIN_SECONDS_MAX, Limits
+from twistedetcd.peers.port import Network
+from twistedetcd.peers.rafthttp.headers import Advertised
+from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
+from twistedetcd.peers.transport import PeerTransport
+from twistedetcd.protocols.yielding import GiveWay, keep_on
+from twistedetcd.raft.types import Message
+
+
+class AutoTransport(PeerTransport):
+    """
+    The native transport, extended to pass the peers that do not speak it to a `RaftHTTPTransport`.
+
+    The arguments are those of the two transports.
+    """
+
+    def __init__(
+        self,
+        clock: IReactorTime,
+        network: Network,
+        jitter: Callable[[], float],
+        advertised: Advertised,
+        limits: Limits,
+        give_way: GiveWay = keep_on,
+    ) -> None:
+        super().__init__(
+            clock,
+            network,
+            jitter,
+            advertised.version,
+            limits.frame_bytes_max,
+            give_way,
+            limits.silence_seconds,
+        )
+        self._rafthttp = RaftHTTPTransport(clock, network, advertised._replace(speaks_native=True), limits)
+        self._rafthttp.on_request = self._use_rafthttp
+        self._rafthttp.on_native = self._retry_native_later
+        self._retrying: set[int] = set()
+
+    def start(self, receiver: IRaftReceiver) -> None:
+        super().start(receiver)
+        assert self._port is not None, "not started"
+        self._rafthttp.start_on(self._port, receiver)
+
+    def stop(self) -> Deferred[Any]:
+        return DeferredList([super().stop(), self._rafthttp.stop()])
+
+    # Choosing the protocol.
+
+    def greet(self, connection: PeerConnection, theirs: Hello) -> Hello:
+        ours = super().greet(connection, theirs)
+        self._use_native(theirs.sender)
+        return ours
+
+    def line_lost(
+        self, member: int, line: Line, why: Refused | Failure, was_open: bool, dropped: bool
+    ) -> None:
+        if isinstance(why, Refused) and why.word == HTTP and self.active_since(member) is None:
+            self._use_rafthttp(member)
+        else:
+            super().line_lost(member, line, why, was_open, dropped)
+
+    def _retry_native_later(self, member: int) -> None:
+        # The delay prevents a busy loop when a peer URL leads to an unrelated HTTP server.
+        if member not in self._retrying:
+            self._retrying.add(member)
+            self._call_later(self._retry_native, member, seconds=AGAIN_SECONDS_MAX)
+
+    def _retry_native(self, member: int) -> None:
+        self._retrying.remove(member)
+        if self.active_since(member) is None:
+            self._use_native(member)
+
+    def _use_native(self, member: int) -> None:
+        peer = self._rafthttp.peers.get(member)
+        if peer is not None:
+            if peer.is_added:
+                super().add_peer(member, peer.client.urls)
+            self._rafthttp.forget(member)
+
+    def _use_rafthttp(self, member: int) -> None:
+        peer = self._peers.get(member)
+        if peer is not None:
+            super().remove_peer(member)
+            self._rafthttp.add_peer(member, peer.urls)
+            self._questions.lost(member)
+
+    # Dispatching.
+
+    def add_peer(self, member: int, urls: Sequence[str]) -> None:
+        if member in self._rafthttp.peers:
+            self._rafthttp.add_peer(member, urls)
+        else:
+            super().add_peer(member, urls)
+
+    def remove_peer(self, member: int) -> None:
+        super().remove_peer(member)
+        self._rafthttp.remove_peer(member)
+
+    def active_since(self, member: int) -> float | None:
+        if member in self._rafthttp.peers:
+            return self._rafthttp.active_since(member)
+        return super().active_since(member)
+
+    def statistics(self) -> Mapping[int, PeerStatistics]:
+        return {**super().statistics(), **self._rafthttp.statistics()}
+
+    def send(self, messages: Sequence[Message]) -> None:
+        if others := self._rafthttp.peers:
+            self._rafthttp.send(messages)
+            messages = [message for message in messages if message.to not in others]
+        super().send(messages)
+
+    def send_snapshot(self, message: Message, image: IImage) -> None:
+        if message.to in self._rafthttp.peers:
+            self._rafthttp.send_snapshot(message, image)
+        else:
+            super().send_snapshot(message, image)
+
+    def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
+        if member in self._rafthttp.peers:
+            return self._rafthttp.ask(member, kind, body, timeout_seconds)
+        return super().ask(member, kind, body, timeout_seconds)

@@ -1,0 +1,41 @@
+"""The size limits and timeouts that both peer protocols share."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+GREETING_SECONDS = 5.0
+"""Timeout for receiving the peer's handshake or first request, including the TLS handshake."""
+SILENCE_SECONDS = 5.0
+"""Default read timeout of a peer connection; see ``--raft-read-timeout``."""
+AGAIN_SECONDS = 0.1
+"""Initial reconnect delay; it doubles after each failure."""
+AGAIN_SECONDS_MAX = 1.0
+"""Maximum reconnect delay."""
+ATTEMPT_SECONDS = 8.0
+"""
+Overall timeout of a connection attempt: DNS resolution may hang while another of the peer's URLs would work.
+A later attempt shares a lookup that is still in flight.  The value leaves the resolver time to fall back to
+its second name server after 5 s (``timeout`` in resolv.conf).
+"""
+ASKS_MAX = 1000
+"""Maximum outgoing peer RPCs in flight; further ones fail immediately."""
+QUESTION_BYTES_MAX = 64 * 1024
+"""Maximum size of a peer RPC request frame."""
+ANSWER_BYTES_MAX = 8 << 20
+"""Maximum size of a peer RPC response; a larger one is replaced by an error."""
+PIECE_BYTES = 64 * 1024
+"""Snapshot data is batched into frames of at least this size, one per reactor iteration."""
+PIECE_SECONDS = 0.01
+"""Time budget for filling a snapshot frame, after which a shorter one is sent."""
+FINISH_SECONDS_MAX = 900.0
+"""Time allowed for the receiver to load and acknowledge a snapshot; it must stay connected."""
+
+
+class Limits(NamedTuple):
+    """The frame size limit and read timeout of a peer connection."""
+
+    frame_bytes_max: int
+    """Maximum frame size after the handshake."""
+    silence_seconds: float = SILENCE_SECONDS
+    """The connection is closed after receiving nothing for this long."""

@@ -1,0 +1,206 @@
+"""Outbound HTTP connections to peers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from math import inf
+from types import MappingProxyType
+from typing import NamedTuple
+from urllib.parse import quote, urlsplit
+
+import h11
+from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
+from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
+from twisted.internet.protocol import Factory
+from twisted.python.failure import Failure
+
+from twistedetcd.peers.limits import ANSWER_BYTES_MAX, ATTEMPT_SECONDS
+from twistedetcd.peers.rafthttp.connection import HTTPConnection, headers_of
+from twistedetcd.peers.rafthttp.headers import Headers
+from twistedetcd.protocols.http1.client import UnreachedError
+
+IDLE_SECONDS = 2.0
+"""How long an unused connection is kept; etcd closes it after five seconds."""
+
+
+class Request(NamedTuple):
+    """An HTTP request.  With a body of ``None``, the caller sends the body in chunks."""
+
+    method: str
+    path: str
+    body: bytes | None = b""
+    headers: Headers = MappingProxyType({})
+
+
+class Response(NamedTuple):
+    """An HTTP response."""
+
+    status: int
+    headers: Headers
+    body: bytes = b""
+
+    def describe(self) -> str:
+        """Return the status and the start of the body, for an error message."""
+        return f"status {self.status}: {self.body[:200].decode(errors='replace').strip()}"
+
+
+class ClientConnection(HTTPConnection):
+    """Sends one request at a time, adding ``headers`` to each."""
+
+    def __init__(self, clock: IReactorTime, headers: Headers) -> None:
+        super().__init__(clock, h11.CLIENT)
+        self._headers = headers
+        self._waiter: Deferred[Response] | None = None
+        self._consume: Callable[[bytes], None] | None = None
+        self._body = bytearray()
+        self.on_close(lambda reason: self._finish(Failure(UnreachedError(reason))))
+
+    def request(self, request: Request, consume: Callable[[bytes], None] | None = None) -> Deferred[Response]:
+        """
+        Send a request.  Cancelling it closes the connection.
+
+        Args:
+            request: The request.
+            consume: Receives the body of a 200 response as it arrives; the result then fires at the headers.
+
+        Raises:
+            UnreachedError: The connection closed before the response was complete.
+        """
+        if not self.open:
+            raise UnreachedError(self._close_reason)
+        self._consume = consume
+        self._waiter = waiter = Deferred[Response](self._cancel)
+        headers = [*self._headers.items(), *request.headers.items()]
+        body: list[h11.Event] = []
+        if request.body is None:
+            headers.append(("transfer-encoding", "chunked"))
+        else:
+            headers.append(("content-length", str(len(request.body))))
+            body = [h11.Data(request.body), h11.EndOfMessage()]
+        self.send(h11.Request(method=request.method, target=request.path, headers=headers), *body)
+        return waiter
+
+    def _cancel(self, waiter: Deferred[Response]) -> None:
+        self._waiter = None
+        self.close("request was cancelled")
+
+    def _finish(self, result: Response | Failure) -> None:
+        waiter, self._waiter = self._waiter, None
+        if waiter is not None:
+            waiter.callback(result)
+
+    def dataReceived(self, data: bytes) -> None:
+        super().dataReceived(data)
+        if self._consume is not None and self._body:  # once per read, so that Raft handles a whole batch
+            self._consume(self._take_body())
+
+    def _take_body(self) -> bytes:
+        body, self._body = self._body, bytearray()
+        return bytes(body)
+
+    def _handle(self, event: h11.Event) -> None:
+        if isinstance(event, h11.Data):
+            self._body += event.data
+            if len(self._body) > ANSWER_BYTES_MAX:
+                self.close(f"response is larger than {ANSWER_BYTES_MAX} bytes")
+        elif isinstance(event, h11.Response):
+            self._response = Response(event.status_code, headers_of(event))
+            if event.status_code != 200:
+                self._consume = None
+            if self._consume is not None:
+                self._finish(self._response)
+        elif isinstance(event, h11.EndOfMessage):
+            self._ended()
+
+    def _ended(self) -> None:
+        if self._consume is not None:
+            self.close("peer ended the stream")
+            return
+        if self._http.our_state is self._http.their_state is h11.DONE:
+            self._http.start_next_cycle()
+        else:
+            self.close("connection cannot be reused")
+        self._finish(self._response._replace(body=self._take_body()))
+
+
+class Dialer:
+    """
+    Opens a member's outbound connections.
+
+    Attributes:
+        connections: Those that are not closed yet.
+    """
+
+    def __init__(
+        self, clock: IReactorTime, endpoint: Callable[[str], IStreamClientEndpoint], headers: Headers
+    ) -> None:
+        self.connections: set[ClientConnection] = set()
+        self._clock = clock
+        self._endpoint = endpoint
+        self._headers = headers
+
+    def connect(self, url: str) -> Deferred[ClientConnection]:
+        """Connect to a peer URL; fails with `UnreachedError`, or with ``CancelledError`` if cancelled."""
+
+        def cancel(result: Deferred[ClientConnection]) -> None:
+            result.errback(CancelledError())  # each kind of endpoint reports cancellation differently
+            dialing.cancel()
+
+        def failed(failure: Failure) -> None:
+            if not result.called:
+                result.errback(UnreachedError(failure.getErrorMessage()))
+
+        result = Deferred[ClientConnection](cancel)
+        # The URL comes from the membership or from a peer, and may be invalid.
+        dialing = maybeDeferred(self._dial, url).addTimeout(ATTEMPT_SECONDS, self._clock)
+        dialing.addCallbacks(result.callback, failed)
+        return result
+
+    async def _dial(self, url: str) -> ClientConnection:
+        host = quote(urlsplit(url).netloc, safe=":[]") or "localhost"
+        connection = ClientConnection(self._clock, {"host": host, **self._headers})
+        factory = Factory.forProtocol(lambda: connection)
+        factory.noisy = False
+        await self._endpoint(url).connect(factory)
+        self.connections.add(connection)
+        connection.on_close(lambda _: self.connections.discard(connection))
+        return connection
+
+
+class PeerClient:
+    """
+    Sends requests to one peer, reusing connections and moving to its next URL after a failure.
+
+    Attributes:
+        urls: The peer's URLs.  A change affects only new connections.
+    """
+
+    def __init__(self, dialer: Dialer, urls: Sequence[str]) -> None:
+        self.urls = urls
+        self._dialer = dialer
+        self._failures = 0
+        self._idle: list[tuple[str, ClientConnection]] = []
+
+    @property
+    def url(self) -> str:
+        """The URL to dial next."""
+        return self.urls[self._failures % len(self.urls)]
+
+    def failed(self, url: str) -> None:
+        """Move past a URL that did not work."""
+        self._failures += url == self.url
+
+    async def request(self, request: Request, timeout_seconds: float = inf) -> Response:
+        """Send a request and return its response; raise `UnreachedError` if there is none."""
+        url = self.url
+        self._idle = [(dialed, one) for dialed, one in self._idle if one.open and dialed == url]
+        try:
+            connection = self._idle.pop()[1] if self._idle else await self._dialer.connect(url)
+            connection.close_after(timeout_seconds)
+            response = await connection.request(request)
+        except UnreachedError:
+            self.failed(url)
+            raise
+        connection.close_after(IDLE_SECONDS)
+        self._idle.append((url, connection))
+        return response

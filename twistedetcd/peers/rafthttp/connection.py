@@ -1,0 +1,179 @@
+"""The base of both ends of an HTTP connection between members: parsing, a bounded send queue and timeouts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import Any
+
+import h11
+from OpenSSL.SSL import Error as TLSError
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IPushProducer, IReactorTime
+from twisted.internet.protocol import Protocol, connectionDone
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from twistedetcd.peers.outbox import Outbox
+from twistedetcd.peers.rafthttp.headers import Headers
+from twistedetcd.protocols.tcp import send_at_once
+from twistedetcd.protocols.tls.verification import refusal
+from twistedetcd.protocols.writing import has_room, write_now
+
+TICK_SECONDS = 1.0
+"""The interval of keepalives and of timeout checks."""
+STALL_SECONDS = 30.0
+"""A connection is closed when a body in either direction makes no progress for this long."""
+TIMED_OUT = "timed out waiting for the peer"
+
+
+def headers_of(event: h11.Request | h11.Response) -> Headers:
+    """Return the headers of a request or response."""
+    return {name.decode(): value.decode("latin-1") for name, value in event.headers}
+
+
+@implementer(IPushProducer)
+class HTTPConnection(Protocol):
+    """
+    An HTTP/1.1 connection.  Subclasses handle its h11 events.
+
+    Attributes:
+        closed: Fires with the reason once the connection is closed.
+        keepalive: Body data to send at every tick, if any.
+        on_drained: Called when the connection is no longer `blocked`.
+    """
+
+    transport: Any
+
+    def __init__(self, clock: IReactorTime, role: type[h11.CLIENT | h11.SERVER]) -> None:
+        self.closed: Deferred[str] = Deferred()
+        self.keepalive = b""
+        self.on_drained: Callable[[], None] = lambda: None
+        self._clock = clock
+        self._http = h11.Connection(role)
+        self._queue = Outbox()
+        self._close_reason: str | None = None
+        self._deadline = self._blocked_since = inf
+        self._silence_seconds: float | None = None
+        self._writing = False
+
+    @property
+    def open(self) -> bool:
+        """Whether the connection is neither closed nor closing."""
+        return self._close_reason is None
+
+    @property
+    def blocked(self) -> bool:
+        """Whether the transport is applying backpressure, so that new data is queued."""
+        return self._blocked_since != inf
+
+    def close_after(self, seconds: float, of_silence: bool = False) -> None:
+        """Replace the timeout.  With ``of_silence``, received data restarts it."""
+        self._deadline = self._clock.seconds() + seconds
+        self._silence_seconds = seconds if of_silence else None
+
+    def close(self, reason: str, flush: bool = False) -> None:
+        """Stop handling events and close the connection.  ``flush`` gives written data a moment to leave."""
+        if not self.open:
+            return
+        self._close_reason = reason
+        if flush:
+            self.close_after(TICK_SECONDS)
+            self.transport.unregisterProducer()
+            self.transport.loseConnection()
+        else:
+            self.transport.abortConnection()
+
+    def send_body(self, data: bytes) -> bool:
+        """Send one chunk of a body; return false if a full queue or a closed connection dropped it."""
+        return self.send(h11.Data(data))
+
+    def send(self, *events: h11.Event) -> bool:
+        """Send h11 events; return false if a full queue or a closed connection dropped them."""
+        if not self.open:
+            return False
+        data = b"".join([self._http.send(event) or b"" for event in events])
+        if self.blocked:
+            return self._queue.put([data])
+        self._write(data)
+        return True
+
+    def _write(self, data: bytes) -> None:
+        if not has_room(self.transport):
+            self._writing = True
+            getattr(self.transport, "write_now", self.transport.write)(data)
+            self._writing = False
+        elif write_now(self.transport, data):
+            self.pauseProducing()
+
+    def _handle(self, event: h11.Event) -> None:
+        raise NotImplementedError
+
+    def _invalid(self, reason: str) -> None:
+        self.close(reason)
+
+    def _tick(self) -> None:
+        self._timer = self._clock.callLater(TICK_SECONDS, self._tick)
+        now = self._clock.seconds()
+        if now >= self._deadline:
+            self._close_reason = self._close_reason or TIMED_OUT
+            self.transport.abortConnection()  # also ends a graceful close that the peer delays
+        elif now - self._blocked_since >= STALL_SECONDS:
+            self.close(f"peer has not read for {STALL_SECONDS:g} s")
+        elif self.keepalive and not self.blocked:
+            self.send_body(self.keepalive)
+
+    def connectionMade(self) -> None:
+        send_at_once(self.transport)
+        self.transport.registerProducer(self, True)
+        self._timer = self._clock.callLater(TICK_SECONDS, self._tick)
+
+    def dataReceived(self, data: bytes) -> None:
+        if not self.open:
+            return
+        if self._silence_seconds is not None:
+            self._deadline = self._clock.seconds() + self._silence_seconds
+        self._http.receive_data(data)
+        while self.open:
+            try:
+                event = self._http.next_event()
+            except h11.RemoteProtocolError:
+                self._invalid("malformed HTTP message")
+                return
+            if event is h11.NEED_DATA:
+                return
+            if isinstance(event, type):  # h11 has paused, and would buffer without limit
+                self.close("HTTP pipelining is not supported")
+            else:
+                self._handle(event)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if self._close_reason is None:
+            self._close_reason = refusal(reason) if reason.check(TLSError) else reason.getErrorMessage()
+        self._timer.cancel()
+        self._queue.take_all()
+        self.closed.callback(self._close_reason)
+
+    def on_close(self, callback: Callable[[str], object]) -> None:
+        """Call ``callback`` with the reason once the connection is closed."""
+
+        def call(reason: str) -> str:
+            callback(reason)
+            return reason
+
+        self.closed.addCallback(call)
+
+    def pauseProducing(self) -> None:
+        self._blocked_since = min(self._blocked_since, self._clock.seconds())
+
+    def resumeProducing(self) -> None:
+        self._blocked_since = inf
+        if self._writing:
+            return  # paused and resumed within one write; its caller continues sending
+        while self._queue and self.open and not self.blocked:
+            self._write(self._queue.take())
+        if self.open and not self.blocked:
+            self.on_drained()
+
+    def stopProducing(self) -> None:
+        """The transport is closing; ``connectionLost`` follows."""

@@ -1,0 +1,78 @@
+"""The HTTP headers with which members identify themselves, and their validation."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+from urllib.parse import quote
+
+CLUSTER = "x-etcd-cluster-id"
+SENDER = "x-server-from"
+RECIPIENT = "x-raft-to"
+VERSION = "x-server-version"
+MIN_VERSION = "x-min-cluster-version"
+URLS = "x-peerurls"
+PROTOCOLS = "x-twistedetcd-protocols"
+"""The peer protocols that a twistedetcd member speaks.  etcd neither sends nor reads this header."""
+_NATIVE = "tcp"
+_OLDEST = "3.0.0"
+
+Headers = Mapping[str, str]
+"""Header values by lowercase name."""
+
+
+class RejectedError(Exception):
+    """A request is rejected with an HTTP status; the message is the response body."""
+
+    def __init__(self, status: int, reason: str) -> None:
+        super().__init__(reason)
+        self.status = status
+
+
+class Advertised(NamedTuple):
+    """What a member reports about itself, apart from its IDs."""
+
+    version: str
+    urls: Sequence[str]
+    speaks_native: bool = False
+
+    def headers(self, cluster: int, member: int) -> Headers:
+        """Return the headers of this member's requests and responses."""
+        return {
+            CLUSTER: f"{cluster:x}",
+            SENDER: f"{member:x}",
+            VERSION: self.version,
+            MIN_VERSION: _OLDEST,
+            URLS: quote(",".join(self.urls), safe=":/,[]%@"),
+            PROTOCOLS: f"rafthttp {_NATIVE}" if self.speaks_native else "rafthttp",
+        }
+
+
+def speaks_native(headers: Headers) -> bool:
+    """Return whether the author of ``headers`` offers twistedetcd's own protocol."""
+    return _NATIVE in headers.get(PROTOCOLS, "").split()
+
+
+def check_compatible(theirs: Headers, ours: Headers) -> None:
+    """Raise `RejectedError`, with a text that etcd matches, for an unsupported version or another cluster."""
+    if _series(theirs, VERSION) < _series(ours, MIN_VERSION) or (
+        _series(ours, VERSION) < _series(theirs, MIN_VERSION)
+    ):
+        raise RejectedError(412, "incompatible version")
+    if theirs.get(CLUSTER) != ours[CLUSTER]:
+        raise RejectedError(412, "cluster ID mismatch")
+
+
+def parse_id(text: str) -> int:
+    """Parse a member ID; raise `RejectedError` if it is invalid."""
+    if not re.fullmatch("[0-9a-fA-F]{1,16}", text) or not int(text, 16):
+        raise RejectedError(404, "invalid sender ID")
+    return int(text, 16)
+
+
+def _series(headers: Headers, name: str) -> tuple[int, int]:
+    match = re.match(r"([0-9]{1,9})\.([0-9]{1,9})\.", headers.get(name, "2.0.0"))
+    if match is None:
+        raise RejectedError(412, "incompatible version")
+    return int(match[1]), int(match[2])

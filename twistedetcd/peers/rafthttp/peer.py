@@ -1,0 +1,337 @@
+"""
+The traffic with one peer.
+
+The receiver dials: this member reads the peer's messages from the responses to two GET requests, and writes
+its own into the responses to the peer's.  While such a stream is missing, each message is a POST request,
+which etcd calls the pipeline.  A peer is active while both streams that this member reads are open.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
+
+from twisted.internet.defer import CancelledError, Deferred, DeferredSemaphore, fail
+from twisted.internet.defer import TimeoutError as DeferredTimeoutError
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twistedetcd.errors import MemberRemovedError, TimeoutError
+from twistedetcd.interfaces import IImage, IRaftReceiver
+from twistedetcd.peers.limits import AGAIN_SECONDS, AGAIN_SECONDS_MAX, ASKS_MAX, Limits
+from twistedetcd.peers.outbox import Outbox
+from twistedetcd.peers.rafthttp import codec, rpc
+from twistedetcd.peers.rafthttp.client import ClientConnection, Dialer, PeerClient, Request, Response
+from twistedetcd.peers.rafthttp.codec import Stream
+from twistedetcd.peers.rafthttp.connection import TICK_SECONDS, TIMED_OUT
+from twistedetcd.peers.rafthttp.headers import PROTOCOLS, RECIPIENT, VERSION, speaks_native
+from twistedetcd.peers.rafthttp.server import ServerConnection
+from twistedetcd.peers.rafthttp.snapshots import SnapshotUpload
+from twistedetcd.peers.traffic import PeerTraffic
+from twistedetcd.protocols.http1.client import UnreachedError
+from twistedetcd.protocols.log_limit import LogLimiter
+from twistedetcd.raft.types import Message
+from twistedetcd.util.log_events import log_event
+from twistedetcd.wire import encode_message
+
+RPC_CONNECTIONS_MAX = 32
+"""Maximum concurrent RPCs to one peer; further ones wait."""
+PIPELINE_PATH = "/raft"
+STREAM_PATH = "/raft/stream/"
+
+_T = TypeVar("_T")
+_log = Logger()
+
+
+class Context(NamedTuple):
+    """What all peers of a transport share."""
+
+    clock: IReactorTime
+    receiver: IRaftReceiver
+    dialer: Dialer
+    limits: Limits
+    log_limiter: LogLimiter
+    call_later: Callable[..., None]
+    """Calls a function with arguments in a later reactor iteration, unless the transport stops first."""
+    native_seen: Callable[[int], None]
+    """Reports a peer that refuses streams and may speak the native protocol instead."""
+    expelled: set[int]
+    """The senders whose messages the receiver has refused as removed."""
+
+
+class Peer(PeerTraffic):
+    """
+    One remote member.
+
+    Attributes:
+        is_added: Whether it is in the membership.  Otherwise it has no streams, and gets only replies.
+        is_etcd: Whether it was etcd when it last identified itself; ``None`` before that.
+    """
+
+    def __init__(self, context: Context, member: int, urls: Sequence[str]) -> None:
+        super().__init__()
+        self.member = member
+        self.client = PeerClient(context.dialer, urls)
+        self.is_added = False
+        self.is_etcd: bool | None = None
+        self._context = context
+        self._name = f"{member:x}"
+        self._readers: set[ClientConnection] = set()
+        self._writers: dict[Stream, ServerConnection] = {}
+        self._pipelines: dict[Stream, Outbox] = {}
+        self._backoffs: dict[Stream, Deferred[None]] = {}
+        self._tasks: dict[Deferred[Any], None] = {}
+        self._upload: Deferred[None] | None = None
+        self._rpc_slots = DeferredSemaphore(RPC_CONNECTIONS_MAX)
+
+    def add(self, urls: Sequence[str]) -> None:
+        """Set the URLs from the membership, and start reading the peer's streams."""
+        self.client.urls = urls
+        if not self.is_added:
+            self.is_added = True
+            for stream in Stream:
+                self._background(self._keep_reading(stream))
+
+    def stop(self) -> None:
+        """Cancel all requests and close the streams.  Messages already in flight are still read."""
+        writers, self._writers = self._writers, {}
+        for writer in writers.values():
+            writer.close("peer was removed", flush=True)
+        for reader in self._readers:
+            reader.close_after(TICK_SECONDS)
+        for task in reversed(list(self._tasks)):  # newest first, so that no waiting RPC gets a slot
+            task.cancel()
+
+    def _start(self, work: Coroutine[Any, Any, _T]) -> Deferred[_T]:
+        """Run a coroutine that `stop` cancels."""
+
+        def forget(result: Any) -> Any:
+            del self._tasks[task]
+            return result
+
+        task = Deferred.fromCoroutine(work)
+        self._tasks[task] = None
+        return task.addBoth(forget)
+
+    def _background(self, work: Coroutine[Any, Any, None]) -> None:
+        self._start(work).addErrback(lambda failure: failure.trap(CancelledError))
+
+    # Receiving.
+
+    async def _keep_reading(self, stream: Stream) -> None:
+        delay = AGAIN_SECONDS
+        while True:
+            url = self.client.url
+            try:
+                connection = await self._open(stream, url)
+            except UnreachedError as error:
+                self.client.failed(url)
+                self._log_unreachable(url, str(error))
+                delay = min(2 * delay, AGAIN_SECONDS_MAX)
+            else:
+                await self._read(connection)
+                delay = AGAIN_SECONDS
+            await deferLater(self._context.clock, AGAIN_SECONDS)
+            await self._back_off(stream, delay - AGAIN_SECONDS)
+
+    async def _back_off(self, stream: Stream, seconds: float) -> None:
+        """Wait before redialing; `attach` ends the wait early."""
+        self._backoffs[stream] = backoff = Deferred[None]()
+        timer = self._context.clock.callLater(seconds, backoff.callback, None)
+        try:
+            await backoff
+        finally:
+            del self._backoffs[stream]
+            if timer.active():
+                timer.cancel()
+
+    async def _open(self, stream: Stream, url: str) -> ClientConnection:
+        context = self._context
+        local = context.receiver.member_id
+        decoder = codec.Decoder(stream, context.limits.frame_bytes_max, self.member, local)
+        request = Request("GET", f"{STREAM_PATH}{stream.value}/{local:x}", headers={RECIPIENT: self._name})
+        connection = await context.dialer.connect(url)
+        connection.close_after(context.limits.silence_seconds)
+        response = await connection.request(request, partial(self._received, connection, decoder))
+        is_rafthttp = VERSION in response.headers
+        if is_rafthttp and response.status in (200, 404):  # 404: it has not heard of this member yet
+            self.is_etcd = PROTOCOLS not in response.headers
+        if is_rafthttp and response.status == 200:
+            connection.close_after(context.limits.silence_seconds, of_silence=True)
+            return connection
+        connection.close("stream was refused")
+        if is_rafthttp and response.status == 410:
+            context.call_later(context.receiver.removed)
+        elif not is_rafthttp or speaks_native(response.headers):
+            context.native_seen(self.member)
+        raise UnreachedError(response.describe() if is_rafthttp else "it does not serve etcd's peer protocol")
+
+    async def _read(self, connection: ClientConnection) -> None:
+        """Count a stream towards the peer's activity until it closes."""
+        self._readers.add(connection)
+        if self.set_active(len(self._readers) == len(Stream), self._context.clock.seconds()):
+            self._log_once(_log.info, "peer became active", peer_id=self._name)
+        closed: Deferred[str] = Deferred()
+        connection.on_close(closed.callback)
+        opened_at = self._context.clock.seconds()
+        reason = await closed
+        now = self._context.clock.seconds()
+        self._readers.remove(connection)
+        if now - opened_at > self._context.limits.silence_seconds:  # it had recovered
+            self._context.log_limiter.forget(self._name)
+        self.set_active(False, now)
+        message = "peer became inactive (message send to peer failed)"
+        self._log_once(_log.warn, message, peer_id=self._name, error=reason)
+        if reason == TIMED_OUT:  # connections that only write cannot detect a partition themselves
+            for writer in self._writers.values():
+                writer.close(reason)
+            if self._upload is not None:
+                self._upload.cancel()
+
+    def _received(self, connection: ClientConnection, decoder: codec.Decoder, data: bytes) -> None:
+        if not connection.open:
+            return
+        receiver = self._context.receiver
+        self.heard(len(data))
+        try:
+            for message in decoder.receive(data):
+                receiver.receive(message)
+        except ValueError as error:
+            self.broke_off()
+            connection.close(f"cannot decode Raft message: {error}")
+        except MemberRemovedError:
+            self._context.expelled.add(message.sender)  # a stream has no replies; its next request is refused
+            connection.close("peer was removed")
+        receiver.received()
+
+    # Sending.
+
+    def attach(self, stream: Stream, connection: ServerConnection) -> None:
+        """Start writing a stream that the peer has requested, replacing the previous one."""
+        if stream in self._writers:
+            self._writers[stream].close("peer opened a new stream")
+            self._dropped()
+        self._writers[stream] = connection
+        connection.start_stream()
+        connection.keepalive = codec.keepalive(stream)
+        connection.on_close(partial(self._detach, stream, connection))
+        if stream in self._backoffs:
+            self._backoffs[stream].callback(None)
+
+    def _detach(self, stream: Stream, connection: ServerConnection, reason: str) -> None:
+        if self._writers.get(stream) is connection:
+            del self._writers[stream]
+            self._dropped()
+            message = "lost TCP streaming connection with remote peer"
+            self._log_once(_log.warn, message, remote_peer_id=self._name, error=reason)
+
+    def send(self, stream: Stream, messages: Sequence[Message]) -> None:
+        """Send messages in order on a stream, or through the pipeline if the stream is missing."""
+        if stream in self._writers:
+            records = [codec.encode(stream, message) for message in messages]
+            is_sent = self._writers[stream].send_body(b"".join(records))
+        else:
+            records = [encode_message(message) for message in messages]
+            is_idle = stream not in self._pipelines
+            is_sent = self._pipelines.setdefault(stream, Outbox()).put(records)
+            if is_idle:
+                self._background(self._post_queued(stream))
+        self.sent(sum(map(len, records)), is_sent)
+        if not is_sent:
+            self._dropped()
+
+    async def _post_queued(self, stream: Stream) -> None:
+        queue, url = self._pipelines[stream], self.client.url
+        try:
+            while queue:
+                await self._post(queue.take())
+        except UnreachedError as error:
+            self.sent(0, False)
+            self._dropped()
+            self._log_unreachable(url, str(error))
+        finally:
+            del self._pipelines[stream]
+
+    async def _post(self, data: bytes) -> None:
+        context = self._context
+        request = Request("POST", PIPELINE_PATH, data, rpc.PROTOBUF)
+        response = await self.client.request(request, context.limits.silence_seconds)
+        # etcd also sends 403 for a wrong recipient, and for a message forwarded from a removed member.
+        is_removal = response.status == 403 and b"removed" in response.body
+        if is_removal and codec.decode(data).sender == context.receiver.member_id:
+            context.call_later(context.receiver.removed)
+        _check_accepted(response)
+
+    def _dropped(self) -> None:
+        context = self._context
+        if self.to_be_reported(context.clock.seconds()):
+            context.call_later(context.receiver.unreachable, self.member)
+
+    # Snapshots and RPCs.
+
+    @property
+    def takes_snapshot(self) -> bool:
+        """Whether `send_snapshot` may be called."""
+        return self.is_added and self._upload is None
+
+    def send_snapshot(self, message: Message, image: IImage) -> None:
+        """Send a snapshot, close it, and report the outcome to the receiver."""
+        self._upload = self._start(self._send_snapshot(message, image))
+        self._upload.addBoth(self._snapshot_sent, image)
+
+    async def _send_snapshot(self, message: Message, image: IImage) -> None:
+        connection = await self._context.dialer.connect(self.client.url)
+        _check_accepted(await SnapshotUpload(self._context.clock, connection, image).send(message))
+
+    def _snapshot_sent(self, failure: Failure | None, image: IImage) -> None:
+        context = self._context
+        self._upload = None
+        image.close()
+        context.call_later(context.receiver.snapshot_sent, self.member, failure is None)
+        if failure is not None:
+            failure.trap(UnreachedError, CancelledError)
+            reason = failure.getErrorMessage() or "peer was disconnected"
+            if context.log_limiter.is_new(self._name, f"snapshot: {reason}"):
+                text = "failed to send database snapshot to member {peer}: {reason}"
+                _log.warn(text, peer=self._name, reason=reason)
+
+    def ask(self, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
+        """See `twistedetcd.interfaces.IPeerTransport.ask`."""
+        if self.is_etcd is None or len(self._rpc_slots.waiting) >= ASKS_MAX:
+            return fail(TimeoutError())
+        asked = self._start(rpc.ask(partial(self._send_rpc, kind), self.is_etcd, kind, body))
+        return asked.addTimeout(timeout_seconds, self._context.clock).addErrback(_no_response)
+
+    async def _send_rpc(self, kind: str, request: Request) -> Response:
+        async with self._rpc_slots:
+            began = self._context.clock.seconds()
+            headers = {**request.headers, RECIPIENT: self._name}
+            response = await self.client.request(request._replace(headers=headers))
+        if kind == "time":  # the periodic probe, which a peer answers at once
+            self.measured(self._context.clock.seconds() - began)
+        return response
+
+    # Logging.
+
+    def _log_unreachable(self, url: str, reason: str) -> None:
+        if self._context.log_limiter.is_new(self._name, reason):
+            _log.warn(
+                "cannot reach member {peer} at {url}: {reason}", peer=self._name, url=url, reason=reason
+            )
+
+    def _log_once(self, emit: Callable[..., None], message: str, **fields: str) -> None:
+        if self._context.log_limiter.is_new(self._name, f"{message} {fields}"):
+            log_event(emit, message, **fields)
+
+
+def _check_accepted(response: Response) -> None:
+    if response.status != 204:
+        raise UnreachedError(response.describe())
+
+
+def _no_response(failure: Failure) -> bytes:
+    failure.trap(UnreachedError, CancelledError, DeferredTimeoutError)
+    raise TimeoutError

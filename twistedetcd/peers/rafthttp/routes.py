@@ -1,0 +1,138 @@
+"""The handlers of the peer port's paths under ``/raft``."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable
+from datetime import UTC, datetime
+from functools import partial
+from urllib.parse import unquote
+
+from twisted.internet.defer import maybeDeferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twistedetcd.errors import Code, EtcdError, MemberRemovedError
+from twistedetcd.peers.limits import QUESTION_BYTES_MAX
+from twistedetcd.peers.rafthttp import codec, rpc, snapshots
+from twistedetcd.peers.rafthttp.headers import (
+    RECIPIENT,
+    SENDER,
+    Headers,
+    RejectedError,
+    check_compatible,
+    parse_id,
+    speaks_native,
+)
+from twistedetcd.peers.rafthttp.peer import PIPELINE_PATH, STREAM_PATH, Context, Peer
+from twistedetcd.peers.rafthttp.server import Body, BufferedBody, ServerConnection
+
+_STREAM = re.compile(f"{STREAM_PATH}(message|msgapp)/(.*)")
+_log = Logger()
+
+
+class Routes:
+    """
+    Validates and serves requests from peers.
+
+    Args:
+        context: The transport's shared state.
+        ours: This member's headers.
+        contacted: Takes a valid request's sender and headers, and returns the peer if it can be replied to.
+    """
+
+    def __init__(
+        self, context: Context, ours: Headers, contacted: Callable[[int, Headers], Peer | None]
+    ) -> None:
+        self._context = context
+        self._receiver = context.receiver
+        self._ours = ours
+        self._contacted = contacted
+
+    def route(self, connection: ServerConnection, method: str, path: str, headers: Headers) -> Body:
+        """Return the destination of a request's body, or raise `RejectedError`."""
+        if path == rpc.PROBING_PATH:
+            _check_method(method, "GET")
+            return BufferedBody(0, lambda _: _probed(connection))
+        if match := _STREAM.fullmatch(path):
+            _check_method(method, "GET")
+            sender = self._admit(match[2], headers, is_stream=True)
+            stream = codec.Stream(match[1])
+            return BufferedBody(0, lambda _: self._stream(connection, stream, sender, headers))
+        if not path.startswith(PIPELINE_PATH):
+            # etcd uses other connections for these, and would take a 404 to mean that a lease has expired.
+            raise RejectedError(421, "paths outside /raft need a separate connection")
+        if path not in (PIPELINE_PATH, snapshots.PATH) and not path.startswith(rpc.PATH):
+            raise RejectedError(404, "unknown path")
+        _check_method(method, "POST")
+        sender = self._admit(headers.get(SENDER, ""), headers, is_stream=False)
+        peer = self._contacted(sender, headers)
+        connection.is_member = True
+        bytes_max = self._context.limits.frame_bytes_max
+        if path == PIPELINE_PATH:
+            return BufferedBody(bytes_max, partial(self._message, connection, peer))
+        if path == snapshots.PATH:
+            return snapshots.SnapshotBody(connection, self._receiver, bytes_max)
+        kind = unquote(path.removeprefix(rpc.PATH))
+        return BufferedBody(QUESTION_BYTES_MAX, partial(self._rpc, connection, sender, kind))
+
+    def _admit(self, sender_text: str, headers: Headers, is_stream: bool) -> int:
+        check_compatible(headers, self._ours)
+        sender = parse_id(sender_text)
+        try:
+            self._receiver.admit(sender)
+            if sender in self._context.expelled:
+                raise MemberRemovedError
+        except MemberRemovedError as error:
+            raise RejectedError(410 if is_stream else 403, error.message) from error
+        if (is_stream or RECIPIENT in headers) and headers.get(RECIPIENT) != self._ours[SENDER]:
+            raise RejectedError(412, "the request is addressed to another member")
+        if sender == self._receiver.member_id:
+            raise RejectedError(412, "the sender uses this member's own ID")
+        if speaks_native(headers) and speaks_native(self._ours):
+            raise RejectedError(412, "both members speak twistedetcd's protocol; switching to it")
+        return sender
+
+    def _stream(
+        self, connection: ServerConnection, stream: codec.Stream, sender: int, headers: Headers
+    ) -> None:
+        peer = self._contacted(sender, headers)
+        if peer is None or not peer.is_added:
+            raise RejectedError(404, f"sender {sender:x} is not a known member")
+        connection.is_member = True
+        peer.attach(stream, connection)
+
+    def _message(self, connection: ServerConnection, peer: Peer | None, body: bytes) -> None:
+        if peer is not None:
+            peer.heard(len(body))
+        try:
+            self._receiver.receive(codec.decode(body))
+        except ValueError as error:
+            raise RejectedError(400, f"cannot decode Raft message: {error}") from error
+        except MemberRemovedError as error:
+            raise RejectedError(403, error.message) from error
+        connection.respond(204)
+        self._receiver.received()
+
+    def _rpc(self, connection: ServerConnection, sender: int, kind: str, body: bytes) -> None:
+        asked = maybeDeferred(self._receiver.answer, sender, kind, body)
+        asked.addCallbacks(partial(connection.respond, 200), partial(_rpc_failed, connection))
+
+
+def _check_method(method: str, allowed: str) -> None:
+    if method != allowed:
+        raise RejectedError(405, "Method Not Allowed")
+
+
+def _probed(connection: ServerConnection) -> None:
+    health = {"OK": True, "Now": datetime.now(UTC).isoformat()}
+    connection.respond(200, json.dumps(health).encode(), {"content-type": "application/json"})
+
+
+def _rpc_failed(connection: ServerConnection, failure: Failure) -> None:
+    error = failure.value
+    if not isinstance(error, EtcdError):
+        _log.failure("peer RPC handler failed unexpectedly", failure)
+        error = EtcdError.told(Code.INTERNAL, "internal error")
+    connection.respond(500, error.message.encode(), {rpc.ERROR_CODE: str(int(error.code))})

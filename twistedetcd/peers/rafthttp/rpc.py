@@ -1,0 +1,137 @@
+"""
+Translation of outgoing peer RPCs into HTTP requests.
+
+A twistedetcd member serves every RPC under `PATH`.  etcd has a route of its own for some of them.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable
+from datetime import datetime
+from urllib.parse import quote
+
+from google.protobuf.message import DecodeError
+
+from twistedetcd import errors
+from twistedetcd.errors import Code, EtcdError
+from twistedetcd.pb.lease_pb2 import LeaseInternalRequest, LeaseInternalResponse
+from twistedetcd.pb.rpc_pb2 import (
+    HashKVResponse,
+    LeaseKeepAliveRequest,
+    LeaseKeepAliveResponse,
+    LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse,
+)
+from twistedetcd.peers.rafthttp.client import Request, Response
+
+PATH = "/raft/rpc/"
+PROBING_PATH = "/raft/probing"
+ERROR_CODE = "x-twistedetcd-code"
+"""The response header with the status code of a failed RPC, whose message is the body."""
+PROTOBUF = {"content-type": "application/protobuf"}
+_MALFORMED = (ValueError, TypeError, LookupError, AttributeError, OverflowError, RecursionError, DecodeError)
+
+Send = Callable[[Request], Awaitable[Response]]
+
+
+async def ask(send: Send, is_etcd: bool, kind: str, body: bytes) -> bytes:
+    """
+    Make a peer RPC through ``send``, and return the response body in twistedetcd's format.
+
+    Raises:
+        EtcdError: The peer's error; ``UnsupportedError`` if the peer is etcd and has no route for the RPC.
+    """
+    if is_etcd and kind not in ETCD_ROUTES:
+        raise errors.UnsupportedError(f"etcd does not answer {kind!r}")
+    try:
+        return await (ETCD_ROUTES[kind](send, body) if is_etcd else _generic(send, kind, body))
+    except _MALFORMED as error:
+        raise errors.BadAnswerError from error
+
+
+async def _generic(send: Send, kind: str, body: bytes) -> bytes:
+    response = await send(Request("POST", PATH + quote(kind, safe=""), body))
+    if ERROR_CODE in response.headers:
+        raise EtcdError.told(Code(int(response.headers[ERROR_CODE])), response.body.decode())
+    if response.status != 200:
+        raise errors.TimeoutError  # the request did not reach the member's handler
+    return response.body
+
+
+def _body(response: Response) -> bytes:
+    if response.status != 200:
+        raise EtcdError(f"twistedetcd: an etcd member rejected the request with {response.describe()}")
+    return response.body
+
+
+def _lease_body(response: Response) -> bytes:
+    if response.status != 200:  # the caller retries either error with the current leader
+        raise errors.TimeoutError if response.status == 408 else errors.NotPrimaryError
+    return response.body
+
+
+async def _capabilities(send: Send, body: bytes) -> bytes:
+    return b"etcd"
+
+
+async def _version(send: Send, body: bytes) -> bytes:
+    version: str = json.loads(_body(await send(Request("GET", "/version"))))["etcdserver"]
+    return version.encode()
+
+
+async def _time(send: Send, body: bytes) -> bytes:
+    now = json.loads(_body(await send(Request("GET", PROBING_PATH))))["Now"]
+    return round(datetime.fromisoformat(now).timestamp() * 1e9).to_bytes(8)
+
+
+async def _renew(send: Send, body: bytes) -> bytes:
+    request = LeaseKeepAliveRequest(ID=int.from_bytes(body, signed=True))
+    response = await send(Request("POST", "/leases", request.SerializeToString(), PROTOBUF))
+    ttl = 0 if response.status == 404 else LeaseKeepAliveResponse.FromString(_lease_body(response)).TTL
+    return ttl.to_bytes(8, signed=True)
+
+
+async def _time_to_live(send: Send, body: bytes) -> bytes:
+    asked = LeaseTimeToLiveRequest.FromString(body)
+    asked.DiscardUnknownFields()
+    request = LeaseInternalRequest(LeaseTimeToLiveRequest=asked)
+    response = await send(Request("POST", "/leases/internal", request.SerializeToString(), PROTOBUF))
+    if response.status == 404:
+        return LeaseTimeToLiveResponse(ID=asked.ID, TTL=-1).SerializeToString()
+    found = LeaseInternalResponse.FromString(_lease_body(response)).LeaseTimeToLiveResponse
+    found.ClearField("header")
+    return found.SerializeToString()
+
+
+async def _promote(send: Send, body: bytes) -> bytes:
+    member, token = int.from_bytes(body[:8]), body[8:]
+    headers = {"authorization": quote(token)} if token else {}
+    response = await send(Request("POST", f"/members/promote/{member}", b"", headers))
+    if response.status == 404:
+        raise errors.MemberNotFoundError
+    if response.status == 412:
+        is_lagging = errors.LearnerNotReadyError.message.encode() in response.body
+        raise errors.LearnerNotReadyError if is_lagging else errors.MemberNotLearnerError
+    return _body(response)
+
+
+async def _hash(send: Send, body: bytes) -> bytes:
+    query = json.dumps({"revision": int.from_bytes(body)}).encode()
+    request = Request("GET", "/members/hashkv", query, {"content-type": "application/json"})
+    found = json.loads(_body(await send(request)))
+    fields = {name: found.get(name, 0) for name in ("hash", "compact_revision", "hash_revision")}
+    return HashKVResponse(**fields).SerializeToString()
+
+
+ETCD_ROUTES: dict[str, Callable[[Send, bytes], Awaitable[bytes]]] = {
+    "capabilities": _capabilities,
+    "version": _version,
+    "time": _time,
+    "lease-renew": _renew,
+    "lease-ttl": _time_to_live,
+    "promote": _promote,
+    "promote-with-token": _promote,
+    "hash-kv": _hash,
+}
+"""The RPCs that can be made to etcd, by kind."""

@@ -1,0 +1,150 @@
+"""Inbound HTTP connections from peers.  Unlike `twisted.web`, they pass on a request body as it arrives."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from http import HTTPStatus
+from math import inf
+from typing import Protocol
+
+import h11
+from twisted.internet.interfaces import IAddress, IReactorTime
+
+from twistedetcd.peers.limits import GREETING_SECONDS
+from twistedetcd.peers.rafthttp.connection import STALL_SECONDS, TICK_SECONDS, HTTPConnection, headers_of
+from twistedetcd.peers.rafthttp.headers import Headers, RejectedError
+
+IDLE_SECONDS = 60.0
+"""Timeout for the next request on a connection."""
+
+
+class Body(Protocol):
+    """The destination of a request body.  `write` and `end` may raise `RejectedError`."""
+
+    def write(self, data: bytes) -> None:
+        """Handle the next part of the body."""
+
+    def end(self) -> None:
+        """Handle the end of the body, and respond now or later."""
+
+    def abort(self) -> None:
+        """Discard an incomplete body."""
+
+
+class BufferedBody:
+    """Collects a request body of at most ``bytes_max``, and passes it to ``handle``."""
+
+    def __init__(self, bytes_max: int, handle: Callable[[bytes], object]) -> None:
+        self._bytes_max = bytes_max
+        self._handle = handle
+        self._data = bytearray()
+
+    def write(self, data: bytes) -> None:
+        if len(self._data) + len(data) > self._bytes_max:
+            raise RejectedError(400, f"request body is larger than {self._bytes_max} bytes")
+        self._data += data
+
+    def end(self) -> None:
+        self._handle(bytes(self._data))
+
+    def abort(self) -> None:
+        self._data.clear()
+
+
+class ServerConnection(HTTPConnection):
+    """
+    Serves one request at a time.
+
+    Args:
+        clock: Schedules timeouts.
+        headers: Added to each response.
+        route: Takes this connection and a request's method, path and headers; may raise `RejectedError`.
+        log: Logs the remote address and the reason of a rejected request.
+
+    Attributes:
+        is_member: Whether a member's request is in progress, which protects the connection from eviction.
+    """
+
+    def __init__(
+        self,
+        clock: IReactorTime,
+        headers: Headers,
+        route: Callable[[ServerConnection, str, str, Headers], Body],
+        log: Callable[[IAddress, str], None],
+    ) -> None:
+        super().__init__(clock, h11.SERVER)
+        self.is_member = False
+        self._headers = headers
+        self._route = route
+        self._log = log
+        self._body: Body | None = None
+        self._method = ""
+        self.close_after(GREETING_SECONDS)
+        self.on_close(self._lost)
+
+    def start_stream(self) -> None:
+        """Send the headers of a response whose body never ends."""
+        self.send(self._response(200, {}))
+
+    def respond(self, status: int, body: bytes = b"", headers: Headers | None = None) -> None:
+        """Send a complete response, unless the connection is closed."""
+        self.is_member = False
+        if not self.open:
+            return
+        headers = dict(headers or {})
+        if status != 204:
+            headers["content-length"] = str(len(body))
+        data = h11.Data(b"" if self._method == "HEAD" else body)
+        if not self.send(self._response(status, headers), data, h11.EndOfMessage()):
+            self.close("peer does not read its responses")
+        elif self._http.our_state is self._http.their_state is h11.DONE:
+            self._http.start_next_cycle()
+            self._method = ""
+            self.close_after(IDLE_SECONDS)
+        elif self._method == "POST" and self._http.their_state is h11.SEND_BODY:
+            # Discard the body for a moment: closing now would reset the connection and lose the response.
+            self._close_reason = "request was rejected"
+            self.close_after(TICK_SECONDS)
+        else:
+            self.close("the last response was sent", flush=True)
+
+    def reject(self, error: RejectedError) -> None:
+        """Log a rejection, send it as the response, and close the connection."""
+        self._abort_body()
+        self._log(self.transport.getPeer(), str(error))
+        self.respond(error.status, f"{error}\n".encode(), {"connection": "close"})
+
+    def _response(self, status: int, headers: Headers) -> h11.Response:
+        fields = [*self._headers.items(), *headers.items()]
+        return h11.Response(status_code=status, headers=fields, reason=HTTPStatus(status).phrase)
+
+    def _handle(self, event: h11.Event) -> None:
+        try:
+            if isinstance(event, h11.Request):
+                self._method = event.method.decode()
+                self._body = self._route(self, self._method, event.target.decode(), headers_of(event))
+                self.close_after(STALL_SECONDS, of_silence=self.is_member)
+            elif self._body is not None and isinstance(event, h11.Data):
+                self._body.write(bytes(event.data))
+            elif self._body is not None:
+                body, self._body = self._body, None
+                self.close_after(inf)
+                body.end()
+        except RejectedError as error:
+            self.reject(error)
+
+    def _invalid(self, reason: str) -> None:
+        if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
+            self.reject(RejectedError(400, reason))
+        else:
+            self.close(reason)
+
+    def _lost(self, reason: str) -> None:
+        if self._body is not None:
+            self._log(self.transport.getPeer(), f"request body is truncated: {reason}")
+        self._abort_body()
+
+    def _abort_body(self) -> None:
+        body, self._body = self._body, None
+        if body is not None:
+            body.abort()

@@ -1,0 +1,131 @@
+"""
+Database snapshot transfers: one POST whose body is the Raft message followed by the database file.
+
+The body has no length or checksum.  HTTP framing reveals truncation, and the sink verifies the file.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import h11
+from twisted.internet.defer import maybeDeferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twistedetcd.errors import EtcdError, MemberError
+from twistedetcd.interfaces import IImage, IImageSink, IRaftReceiver
+from twistedetcd.peers.limits import FINISH_SECONDS_MAX, PIECE_BYTES, PIECE_SECONDS
+from twistedetcd.peers.rafthttp.client import ClientConnection, Request, Response
+from twistedetcd.peers.rafthttp.codec import Decoder, Stream, encode
+from twistedetcd.peers.rafthttp.headers import RejectedError
+from twistedetcd.peers.rafthttp.server import ServerConnection
+from twistedetcd.raft.types import Message, MessageType
+
+PATH = "/raft/snapshot"
+_STORAGE_ERRORS = (EtcdError, MemberError, OSError)
+_log = Logger()
+
+
+class SnapshotUpload:
+    """Sends a snapshot on a dedicated connection, one piece per reactor iteration while the peer keeps up."""
+
+    def __init__(self, clock: IReactorTime, connection: ClientConnection, image: IImage) -> None:
+        self._clock = clock
+        self._connection = connection
+        self._pieces = self._read(image)
+
+    async def send(self, message: Message) -> Response:
+        """Return the peer's response, or raise ``UnreachedError``.  The connection is closed either way."""
+        connection = self._connection
+        request = Request("POST", PATH, None, {"content-type": "application/octet-stream"})
+        response = connection.request(request)
+        connection.send_body(encode(Stream.MESSAGE, message))
+        self._next = self._clock.callLater(0, self._send_piece)
+        connection.on_drained = self._schedule
+        try:
+            return await response
+        finally:
+            connection.close("snapshot transfer ended")
+            if self._next.active():
+                self._next.cancel()
+
+    def _read(self, image: IImage) -> Iterator[bytes]:
+        piece, until = bytearray(), self._clock.seconds() + PIECE_SECONDS
+        for chunk in image.chunks():
+            piece += chunk
+            if len(piece) >= PIECE_BYTES or self._clock.seconds() > until:
+                yield bytes(piece)
+                piece, until = bytearray(), self._clock.seconds() + PIECE_SECONDS
+        yield bytes(piece)
+
+    def _schedule(self) -> None:
+        if not self._next.active():
+            self._next = self._clock.callLater(0, self._send_piece)
+
+    def _send_piece(self) -> None:
+        connection = self._connection
+        if connection.blocked or not connection.open:
+            return
+        try:
+            piece = next(self._pieces, None)
+        except _STORAGE_ERRORS as error:
+            connection.close(f"cannot read the database snapshot: {error}", flush=True)
+            return
+        if piece is None:
+            connection.on_drained = lambda: None
+            connection.close_after(FINISH_SECONDS_MAX)
+            connection.send(h11.EndOfMessage())
+            return
+        if piece:  # an empty chunk would end the body
+            connection.send_body(piece)
+        self._schedule()
+
+
+class SnapshotBody:
+    """Writes the body of a snapshot request to the member's sink, and responds once it is durable."""
+
+    def __init__(self, connection: ServerConnection, receiver: IRaftReceiver, bytes_max: int) -> None:
+        self._connection = connection
+        self._receiver = receiver
+        self._decoder = Decoder(Stream.MESSAGE, bytes_max)
+        self._sink: IImageSink | None = None
+
+    def write(self, data: bytes) -> None:
+        try:
+            if self._sink is not None:
+                self._sink.write(data)
+            elif (message := self._message(data)) is not None:
+                self._sink = sink = self._receiver.receive_snapshot(message)
+                sink.write(self._decoder.unparsed)
+        except _STORAGE_ERRORS as error:
+            self._sink = None  # a failed write aborts the sink
+            raise _not_stored(str(error)) from error
+
+    def _message(self, data: bytes) -> Message | None:
+        try:
+            message = next(self._decoder.receive(data), None)
+        except ValueError as error:
+            raise RejectedError(400, f"cannot decode Raft message: {error}") from error
+        if message is not None and message.type is not MessageType.SNAP:
+            raise RejectedError(400, "snapshot request does not start with a snapshot message")
+        return message
+
+    def end(self) -> None:
+        if self._sink is None:
+            raise RejectedError(400, "snapshot request ends within its Raft message")
+        maybeDeferred(self._sink.finish).addCallbacks(lambda _: self._connection.respond(204), self._failed)
+
+    def _failed(self, failure: Failure) -> None:
+        if not failure.check(*_STORAGE_ERRORS):
+            _log.failure("unexpected error while storing a received database snapshot", failure)
+        self._connection.reject(_not_stored(failure.getErrorMessage()))
+
+    def abort(self) -> None:
+        if self._sink is not None:
+            self._sink.abort()
+
+
+def _not_stored(reason: str) -> RejectedError:
+    return RejectedError(500, f"cannot store the database snapshot: {reason}")

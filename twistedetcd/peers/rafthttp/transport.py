@@ -1,0 +1,201 @@
+"""The peer transport that speaks etcd's protocol."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from twisted.internet.defer import Deferred, DeferredList, fail, maybeDeferred, succeed
+from twisted.internet.interfaces import IDelayedCall, IListeningPort, IProtocolFactory, IReactorTime
+from zope.interface import implementer
+
+from twistedetcd.errors import TimeoutError
+from twistedetcd.interfaces import (
+    IHTTPCarrier,
+    IImage,
+    IPeerObservatory,
+    IPeerTransport,
+    IRaftReceiver,
+    PeerStatistics,
+)
+from twistedetcd.peers.limits import Limits
+from twistedetcd.peers.port import Network, PeerPortFactory
+from twistedetcd.peers.rafthttp.client import Dialer
+from twistedetcd.peers.rafthttp.codec import Stream
+from twistedetcd.peers.rafthttp.headers import PROTOCOLS, URLS, Advertised, Headers
+from twistedetcd.peers.rafthttp.peer import Context, Peer
+from twistedetcd.peers.rafthttp.routes import Routes
+from twistedetcd.peers.rafthttp.server import ServerConnection
+from twistedetcd.protocols.log_limit import LogLimiter
+from twistedetcd.raft.types import Message, MessageType
+
+UNKNOWN_SENDERS_MAX = 16
+"""How many senders outside the known membership can be replied to; a further one replaces the oldest."""
+
+
+@implementer(IPeerTransport, IHTTPCarrier, IPeerObservatory)
+class RaftHTTPTransport:
+    """
+    Carries Raft messages, peer RPCs and snapshots over etcd's peer protocol.
+
+    Args:
+        clock: Schedules all timers.
+        network: Provides listening ports and client endpoints.
+        advertised: This member's version and peer URLs.
+        limits: The message size limit and read timeout.
+
+    Attributes:
+        http: An optional factory for requests outside ``/raft``; set it before `start`.
+        peers: The members that this transport sends to.
+        on_request: Called with the sender of a valid request, before it is served.
+        on_native: Called with a peer that refuses streams and may speak the native protocol instead.
+    """
+
+    def __init__(self, clock: IReactorTime, network: Network, advertised: Advertised, limits: Limits) -> None:
+        self.http: IProtocolFactory | None = None
+        self.peers: dict[int, Peer] = {}
+        self.on_request: Callable[[int], None] = lambda member: None
+        self.on_native: Callable[[int], None] = lambda member: None
+        self._clock = clock
+        self._network = network
+        self._advertised = advertised
+        self._limits = limits
+        self._log_limiter = LogLimiter(clock)
+        self._context: Context | None = None
+        self._added_early: dict[int, Sequence[str]] = {}
+        self._removed: set[int] = set()
+        self._ports: Sequence[IListeningPort] = ()
+        self._later: set[IDelayedCall] = set()
+
+    def start(self, receiver: IRaftReceiver) -> None:
+        """
+        See `IPeerTransport.start`.
+
+        Raises:
+            MemberError: A peer URL cannot be bound.
+        """
+        port = PeerPortFactory(self._clock, self, self.http, self._log_limiter)
+        self._ports = self._network.listen(port)
+        self.start_on(port, receiver)
+
+    def start_on(self, port: PeerPortFactory, receiver: IRaftReceiver) -> None:
+        """Start on a peer port that is already listening."""
+        self._headers = self._advertised.headers(receiver.cluster_id, receiver.member_id)
+        self._context = Context(
+            clock=self._clock,
+            receiver=receiver,
+            dialer=Dialer(self._clock, self._network.endpoint, self._headers),
+            limits=self._limits,
+            log_limiter=self._log_limiter,
+            call_later=self._call_later,
+            native_seen=self.on_native,
+            expelled=set(),
+        )
+        self._routes = Routes(self._context, self._headers, self._contacted)
+        self._port = port
+        port.rafthttp = self
+        while self._added_early:
+            self.add_peer(*self._added_early.popitem())
+
+    def stop(self) -> Deferred[Any]:
+        """See `IPeerTransport.stop`."""
+        context, self._context = self._context, None
+        if context is None:
+            return succeed(None)
+        while self._later:
+            self._later.pop().cancel()
+        peers, self.peers = self.peers, {}
+        for peer in peers.values():
+            peer.stop()
+        left: list[Deferred[Any]] = [maybeDeferred(port.stopListening) for port in self._ports]
+        for connection in list(context.dialer.connections):
+            connection.close("this member stops")
+            left.append(connection.closed)
+        return DeferredList([*left, self._port.end()])
+
+    def accepted(self) -> ServerConnection:
+        """Return the protocol for an inbound connection; see `twistedetcd.peers.port.PortOwner`."""
+        return ServerConnection(self._clock, self._headers, self._routes.route, self._port.refused)
+
+    def _call_later(self, function: Callable[..., None], *arguments: Any) -> None:
+        def call() -> None:
+            self._later.discard(later)
+            function(*arguments)
+
+        if self._context is not None:
+            later = self._clock.callLater(0, call)
+            self._later.add(later)
+
+    # Peers.
+
+    def add_peer(self, member: int, urls: Sequence[str]) -> None:
+        """See `IPeerTransport.add_peer`."""
+        self._removed.discard(member)
+        if self._context is None:
+            self._added_early[member] = urls
+            return
+        if member not in self.peers:
+            self.peers[member] = Peer(self._context, member, urls)
+        self.peers[member].add(urls)
+
+    def remove_peer(self, member: int) -> None:
+        """See `IPeerTransport.remove_peer`."""
+        self._added_early.pop(member, None)
+        self._removed.add(member)
+        self.forget(member)
+
+    def forget(self, member: int) -> None:
+        """Disconnect from a peer, which may contact this member again as an unknown sender."""
+        if member in self.peers:
+            self.peers.pop(member).stop()
+
+    def _contacted(self, sender: int, headers: Headers) -> Peer | None:
+        if self._context is None or sender in self._removed:
+            return None
+        self.on_request(sender)
+        peer = self.peers.get(sender)
+        if peer is None and headers.get(URLS):
+            # A joining or lagging member must reply to a leader that it has not heard of yet.
+            unknown = [member for member, one in self.peers.items() if not one.is_added]
+            if len(unknown) >= UNKNOWN_SENDERS_MAX:
+                self.forget(unknown[0])
+            peer = self.peers[sender] = Peer(self._context, sender, headers[URLS].split(","))
+        if peer is not None:
+            peer.is_etcd = PROTOCOLS not in headers
+        return peer
+
+    def active_since(self, member: int) -> float | None:
+        """See `IPeerTransport.active_since`."""
+        return self.peers[member].connected_since if member in self.peers else None
+
+    def statistics(self) -> Mapping[int, PeerStatistics]:
+        """See `IPeerObservatory.statistics`."""
+        return {member: peer.statistics() for member, peer in self.peers.items() if peer.is_added}
+
+    # Sending.
+
+    def send(self, messages: Sequence[Message]) -> None:
+        """See `IPeerTransport.send`."""
+        batches: dict[tuple[int, bool], list[Message]] = {}
+        for message in messages:
+            assert message.type is not MessageType.SNAP, "snapshots must use send_snapshot"
+            if message.to in self.peers:
+                batches.setdefault((message.to, message.type is MessageType.APP), []).append(message)
+        for (member, are_appends), batch in batches.items():
+            self.peers[member].send(Stream.APPEND if are_appends else Stream.MESSAGE, batch)
+
+    def send_snapshot(self, message: Message, image: IImage) -> None:
+        """See `IPeerTransport.send_snapshot`."""
+        peer = self.peers.get(message.to)
+        if peer is not None and peer.takes_snapshot:
+            peer.send_snapshot(message, image)
+            return
+        image.close()
+        if self._context is not None:
+            self._call_later(self._context.receiver.snapshot_sent, message.to, False)
+
+    def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
+        """See `IPeerTransport.ask`."""
+        if member not in self.peers:
+            return fail(TimeoutError())
+        return self.peers[member].ask(kind, body, timeout_seconds)

@@ -1,0 +1,78 @@
+"""The activity and traffic counters of one peer, in either protocol."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from itertools import accumulate
+from math import inf
+
+from twistedetcd.interfaces import PeerStatistics
+
+ROUND_TRIPS = (*(0.0001 * 2**number for number in range(16)), inf)
+"""Upper bounds, in seconds, of the round-trip time histogram's buckets; the same as etcd's."""
+REPORT_SECONDS = 1.0
+"""Minimum interval between reports that a peer is unreachable."""
+
+
+class PeerTraffic:
+    """
+    The statistics of one remote member.
+
+    Attributes:
+        connected_since: When the peer became active; ``None`` while it is inactive.
+    """
+
+    def __init__(self) -> None:
+        self.connected_since: float | None = None
+        self._reported_at = -inf
+        self._sent_bytes = self._received_bytes = self._sent_failures = 0
+        self._disconnections = self._received_failures = 0
+        self._round_trip_seconds = 0.0
+        self._round_trips = [0] * len(ROUND_TRIPS)
+
+    def set_active(self, is_active: bool, now: float) -> bool:
+        """Record whether the peer is active; return whether that is a change."""
+        was_active = self.connected_since is not None
+        if was_active is is_active:
+            return False
+        self.connected_since = now if is_active else None
+        self._disconnections += was_active
+        return True
+
+    def sent(self, sent_bytes: int, succeeded: bool) -> None:
+        """Count outgoing bytes, and a failure if some were dropped."""
+        self._sent_bytes += sent_bytes
+        self._sent_failures += not succeeded
+
+    def to_be_reported(self, now: float) -> bool:
+        """Return whether the rate limit allows reporting the peer as unreachable; if so, count the report."""
+        if now - self._reported_at < REPORT_SECONDS:
+            return False
+        self._reported_at = now
+        return True
+
+    def heard(self, received_bytes: int) -> None:
+        """Count received bytes."""
+        self._received_bytes += received_bytes
+
+    def broke_off(self) -> None:
+        """Count a receive failure: a truncated or invalid frame."""
+        self._received_failures += 1
+
+    def measured(self, seconds: float) -> None:
+        """Add a round-trip time to the peer's histogram."""
+        self._round_trip_seconds += seconds
+        self._round_trips[bisect_left(ROUND_TRIPS, seconds)] += 1
+
+    def statistics(self) -> PeerStatistics:
+        """Return this peer's traffic counters and round-trip times."""
+        return PeerStatistics(
+            self.connected_since is not None,
+            self._sent_bytes,
+            self._received_bytes,
+            self._sent_failures,
+            list(zip(ROUND_TRIPS, accumulate(self._round_trips), strict=True)),
+            self._round_trip_seconds,
+            self._disconnections,
+            self._received_failures,
+        )

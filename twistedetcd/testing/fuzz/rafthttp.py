@@ -1,0 +1,124 @@
+"""Fuzz targets for etcd's peer protocol: its streams, its requests, and its responses to peer RPCs."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
+
+from twisted.internet.protocol import Factory, Protocol
+
+from twistedetcd.errors import EtcdError
+from twistedetcd.peers.limits import Limits
+from twistedetcd.peers.rafthttp import rpc
+from twistedetcd.peers.rafthttp.client import Request, Response
+from twistedetcd.peers.rafthttp.codec import Decoder, Stream, encode, keepalive
+from twistedetcd.peers.rafthttp.headers import RECIPIENT, Advertised
+from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
+from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Snapshot
+from twistedetcd.testing.clock import SimulatedClock
+from twistedetcd.testing.fuzz.run import chunks, mutated
+from twistedetcd.testing.memorynet import MemoryNetwork
+from twistedetcd.testing.receiver import RecordingReceiver
+from twistedetcd.wire import encode_entry, encode_message
+
+BYTES_MAX = 2000
+CLUSTER, LOCAL, REMOTE = 7, 1, 2
+_ADVERTISED = Advertised("3.6.0", ["http://member/2"])
+_SNAPSHOT = Message(MessageType.SNAP, LOCAL, REMOTE, 3, snapshot=Snapshot(7, 3, ConfState(voters=(1, 2))))
+_RESPONSES = [
+    b'{"etcdserver":"3.6.0","Now":"2024-01-02T03:04:05.123456789Z","hash":1,"compact_revision":-1}',
+    b'{"etcdserver":1,"Now":"0001-01-01T00:00:00Z","hash":99999999999}',
+    b"[null]",
+    b"\x10\x01\x18\x05",
+    b"\x0a\x08\x0a\x00\x10\x01\x18\x05\x20\x05",
+]
+
+
+def _append(draw: random.Random) -> Message:
+    entries = [Entry(3, index, draw.randbytes(draw.randrange(200))) for index in range(draw.randrange(4))]
+    return Message(MessageType.APP, LOCAL, REMOTE, 3, 3, draw.getrandbits(64), entries)
+
+
+def _record(draw: random.Random, stream: Stream) -> bytes:
+    message = _append(draw)
+    records = [keepalive(stream), encode(stream, message)]
+    if stream is Stream.APPEND:
+        entries = [len(data).to_bytes(8) + data for data in map(encode_entry, message.entries)]
+        records.append(b"".join([b"\1", len(entries).to_bytes(8), *entries, draw.randbytes(8)]))
+    return draw.choice(records)
+
+
+def _decoded(stream: Stream, pieces: Iterable[bytes]) -> list[Message | str]:
+    decoder, found = Decoder(stream, BYTES_MAX, REMOTE, LOCAL), list[Message | str]()
+    try:
+        for piece in pieces:
+            found.extend(decoder.receive(piece))
+            assert len(decoder.unparsed) <= BYTES_MAX, "the buffer exceeds its limit"
+    except ValueError as error:
+        found.append(str(error))
+    return found
+
+
+def streams(draw: random.Random) -> None:
+    """Check that a damaged stream yields the same messages and `ValueError` however it is split."""
+    stream = draw.choice(list(Stream))
+    data = mutated(draw, b"".join(_record(draw, stream) for _ in range(draw.randint(1, 12))))
+    assert _decoded(stream, [data]) == _decoded(stream, chunks(draw, data)), "splitting changes the result"
+
+
+def _request(draw: random.Random) -> bytes:
+    start, body = draw.choice(
+        [
+            ("POST /raft", encode_message(_append(draw))),
+            ("POST /raft/snapshot", encode(Stream.MESSAGE, _SNAPSHOT) + draw.randbytes(50)),
+            ("POST /raft/rpc/time", b""),
+            ("GET /raft/stream/msgapp/2", b""),
+            (f"{draw.choice(['GET', 'HEAD', 'CONNECT'])} /raft/probing", b""),
+        ]
+    )
+    body = mutated(draw, body, 1)
+    headers = {"host": "member", RECIPIENT: "1", **_ADVERTISED.headers(CLUSTER, REMOTE)}
+    extras = [("connection", "close"), ("upgrade", "h2c"), ("expect", "100-continue")]
+    headers.update(draw.sample(extras, draw.randrange(2)))
+    if body and draw.randrange(2):
+        headers["transfer-encoding"], body = "chunked", b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
+    else:
+        headers["content-length"] = str(len(body))
+    lines = [f"{start} HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items())]
+    return "\r\n".join([*lines, "", ""]).encode() + body
+
+
+def requests(draw: random.Random) -> None:
+    """Check that damaged requests raise nothing, and leave no snapshot or connection open."""
+    clock, receiver = SimulatedClock(), RecordingReceiver(LOCAL, CLUSTER)
+    network = MemoryNetwork(clock)
+    transport = RaftHTTPTransport(clock, network.at(LOCAL), _ADVERTISED, Limits(BYTES_MAX))
+    if draw.randrange(2):
+        transport.add_peer(REMOTE, _ADVERTISED.urls)
+    transport.start(receiver)
+    client: Any = Protocol()
+    network.connect(REMOTE, LOCAL, Factory.forProtocol(lambda: client))
+    for piece in chunks(draw, mutated(draw, b"".join(_request(draw) for _ in range(draw.randint(1, 3))), 2)):
+        client.transport.write(piece)
+        transport.send([Message(MessageType.APP, REMOTE, LOCAL)])
+        clock.advance(0.01)
+    transport.stop()
+    clock.advance(5.0)
+    assert all(len(sink.ends) == 1 for sink in receiver.sinks), "a snapshot did not end exactly once"
+    assert not network.ends and not clock.getDelayedCalls(), "a connection or timer is left"
+
+
+def responses(draw: random.Random) -> None:
+    """Check that a damaged response to a peer RPC raises nothing but `EtcdError`."""
+
+    async def send(request: Request) -> Response:
+        headers = draw.choice([{}, {rpc.ERROR_CODE: mutated(draw, b"5").decode("latin-1")}])
+        return Response(
+            draw.choice([200, 200, 404, 412, 500]), headers, mutated(draw, draw.choice(_RESPONSES))
+        )
+
+    asking = rpc.ask(send, draw.random() < 0.9, draw.choice(list(rpc.ETCD_ROUTES)), b"\x08\x01" * 4)
+    with suppress(StopIteration, EtcdError):
+        asking.send(None)
