@@ -177,6 +177,13 @@ class BadInputTests(AutoCase):
         self.assertGreater(self.transport.statistics()[THEIRS].received_failures, 2)
         self.assert_logged_once("larger than")
 
+    def test_stream_ends(self):
+        """Messages that arrive together with the end of their stream are delivered."""
+        self.serve(response(200, encode(Stream.APPEND, MESSAGE)))
+        self.transport.add_peer(THEIRS, URLS)
+        self.clock.advance(0.05)
+        self.assertEqual([MESSAGE], self.receiver.messages)
+
     def test_unknown_senders_are_bounded(self):
         """Only the most recent unknown senders can be replied to."""
         reads = self.serve(response(204))

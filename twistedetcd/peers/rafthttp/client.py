@@ -114,6 +114,7 @@ class ClientConnection(HTTPConnection):
 
     def _ended(self) -> None:
         if self._consume is not None:
+            self._consume(self._take_body())
             self.close("peer ended the stream")
             return
         if self._http.our_state is self._http.their_state is h11.DONE:

@@ -180,9 +180,8 @@ class Peer(PeerTraffic):
         reason = await closed
         now = self._context.clock.seconds()
         self._readers.remove(connection)
-        if now - opened_at > self._context.limits.silence_seconds:  # it had recovered
-            self._context.log_limiter.forget(self._name)
-        self.set_active(False, now)
+        if self.set_active(False, now) and now - opened_at > self._context.limits.silence_seconds:
+            self._context.log_limiter.forget(self._name)  # it had recovered, so this is a new failure
         message = "peer became inactive (message send to peer failed)"
         self._log_once(_log.warn, message, peer_id=self._name, error=reason)
         if reason == TIMED_OUT:  # connections that only write cannot detect a partition themselves
