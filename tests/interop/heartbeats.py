@@ -14,7 +14,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from twistedetcd.peers.transport import PeerTransport
+from twistedetcd.peers.native.transport import PeerTransport
 from twistedetcd.raft.types import Message, MessageType
 
 FILE = "heartbeats"

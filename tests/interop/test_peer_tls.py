@@ -13,8 +13,8 @@ from tests.certificates import Authority
 from tests.interop.clusters import MEMBER_ADD, PUT, ClusterCase, Load, Members
 from tests.interop.servers import wait_until
 from twistedetcd.pb.rpc_pb2 import MemberAddRequest, PutRequest
-from twistedetcd.peers.connection import GREETING_SECONDS
-from twistedetcd.peers.frames import HELLO_BYTES_MAX, Hello, Kind, Lane, frame
+from twistedetcd.peers.native.connection import GREETING_SECONDS
+from twistedetcd.peers.native.frames import HELLO_BYTES_MAX, Hello, Kind, Lane, frame
 
 PUTS = 10
 SOCKET_SECONDS_MAX = 3 * GREETING_SECONDS

@@ -12,7 +12,7 @@ from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError, TimeoutError
 from twistedetcd.interfaces import IHTTPCarrier, IPeerObservatory, IPeerTransport, IPeerTransportFactory
 from twistedetcd.peers.choice import NoPeers, NoPeersFactory, OnOtherClock, open_transport
-from twistedetcd.peers.transport import PeerTransport
+from twistedetcd.peers.native.transport import PeerTransport
 from twistedetcd.protocols.yielding import GivingWay
 from twistedetcd.raft.types import Message, MessageType
 

@@ -7,8 +7,8 @@ from typing import Any
 from twisted.internet.testing import StringTransport
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.peers.connection import Limits, Owner, PeerConnection
-from twistedetcd.peers.frames import Hello, Lane
+from twistedetcd.peers.native.connection import Limits, Owner, PeerConnection
+from twistedetcd.peers.native.frames import Hello, Lane
 from twistedetcd.testing.clock import SimulatedClock
 
 

@@ -8,8 +8,8 @@ from unittest.mock import Mock
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.peers.connection import Limits
-from twistedetcd.peers.dialing import AGAIN_SECONDS, ATTEMPT_SECONDS, Line
+from twistedetcd.peers.native.connection import Limits
+from twistedetcd.peers.native.dialing import AGAIN_SECONDS, ATTEMPT_SECONDS, Line
 from twistedetcd.testing.clock import SimulatedClock
 
 

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.peers.frames import (
+from twistedetcd.peers.native.frames import (
     HELLO_BYTES_MAX,
     PROTOCOL,
     FrameError,

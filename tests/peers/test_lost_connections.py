@@ -9,9 +9,9 @@ from twisted.internet.error import ConnectionLost
 
 from tests.peers.test_port import CLUSTER, MESSAGE, OTHER, OURS, THEIRS, PeerPortCase, Stranger
 from twistedetcd.interfaces import PeerStatistics
-from twistedetcd.peers.connection import SILENCE_SECONDS
-from twistedetcd.peers.dialing import AGAIN_SECONDS_MAX
-from twistedetcd.peers.frames import Kind, Lane, frame
+from twistedetcd.peers.native.connection import SILENCE_SECONDS
+from twistedetcd.peers.native.dialing import AGAIN_SECONDS_MAX
+from twistedetcd.peers.native.frames import Kind, Lane, frame
 from twistedetcd.testing.receiver import RecordingReceiver
 from twistedetcd.wire import encode_message
 

@@ -15,13 +15,13 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.errors import Code, EtcdError, TimeoutError
-from twistedetcd.peers.connection import GREETING_SECONDS, SILENCE_SECONDS
-from twistedetcd.peers.dialing import AGAIN_SECONDS_MAX
-from twistedetcd.peers.frames import HELLO_BYTES_MAX, PROTOCOL, Frames, Hello, Kind, Lane, frame
-from twistedetcd.peers.peer import TWIN_TIMES
+from twistedetcd.peers.native.connection import GREETING_SECONDS, SILENCE_SECONDS
+from twistedetcd.peers.native.dialing import AGAIN_SECONDS_MAX
+from twistedetcd.peers.native.frames import HELLO_BYTES_MAX, PROTOCOL, Frames, Hello, Kind, Lane, frame
+from twistedetcd.peers.native.peer import TWIN_TIMES
+from twistedetcd.peers.native.rpc import ANSWER_BYTES_MAX, QUESTION_BYTES_MAX
+from twistedetcd.peers.native.transport import EARLIER_SECONDS, PeerTransport
 from twistedetcd.peers.port import CONNECTIONS_MAX
-from twistedetcd.peers.rpc import ANSWER_BYTES_MAX, QUESTION_BYTES_MAX
-from twistedetcd.peers.transport import EARLIER_SECONDS, PeerTransport
 from twistedetcd.raft.types import ConfState, Message, MessageType, Snapshot
 from twistedetcd.testing.clock import SimulatedClock
 from twistedetcd.testing.memorynet import MemoryNetwork

@@ -3,9 +3,9 @@
 from tests.peers import test_transport
 from twistedetcd.peers.auto import AutoTransport
 from twistedetcd.peers.limits import Limits
+from twistedetcd.peers.native.transport import PeerTransport
 from twistedetcd.peers.rafthttp.headers import Advertised
 from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
-from twistedetcd.peers.transport import PeerTransport
 from twistedetcd.testing.peertransport import ONE
 
 LIMITS = Limits(test_transport.FRAME_BYTES_MAX)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.peers.transport import PeerTransport
+from twistedetcd.peers.native.transport import PeerTransport
 from twistedetcd.testing.clock import SimulatedClock
 from twistedetcd.testing.memorynet import MemoryNetwork
 from twistedetcd.testing.peertransport import PeerTransportKit

@@ -7,7 +7,7 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.peers.test_transport import FRAME_BYTES_MAX
-from twistedetcd.peers.transport import PeerTransport
+from twistedetcd.peers.native.transport import PeerTransport
 from twistedetcd.protocols import yielding
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.protocols.yielding import LONG_PAUSE_SECONDS, LONG_SECONDS, GivingWay

@@ -1,13 +1,10 @@
 """
-The peer transport: connections between the members of a cluster.
+The peer transports: connections between the members of a cluster.
 
-- ``frames``: the wire format, without I/O;
-- ``outbox``, ``connection``, ``dialing``: the send queue, a single connection, and reconnection;
-- ``peer``: per-peer state;
-- ``snapshots``, ``rpc``: database snapshot transfer, and peer RPCs outside Raft;
-- ``port``, ``transport``: the listener, and the transport that owns all connections;
-- ``tcp``, ``choice``: the TCP plugin, and plugin selection by name.
+- ``native``, ``rafthttp``: twistedetcd's own protocol, and etcd's;
+- ``auto``: the default transport, which chooses between them for each peer;
+- ``port``, ``outbox``, ``traffic``, ``limits``: the listener, send queue, statistics and limits of both;
+- ``tcp``, ``choice``: the built-in plugins, and plugin selection by name.
 
-The wire format must stay compatible, because different releases communicate during a rolling upgrade.
 This package neither interprets Raft messages nor decides membership.
 """

@@ -16,14 +16,14 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from twistedetcd.interfaces import IImage, IRaftReceiver, PeerStatistics
-from twistedetcd.peers.connection import HTTP, PeerConnection, Refused
-from twistedetcd.peers.dialing import Line
-from twistedetcd.peers.frames import Hello
 from twistedetcd.peers.limits import AGAIN_SECONDS_MAX, Limits
+from twistedetcd.peers.native.connection import HTTP, PeerConnection, Refused
+from twistedetcd.peers.native.dialing import Line
+from twistedetcd.peers.native.frames import Hello
+from twistedetcd.peers.native.transport import PeerTransport
 from twistedetcd.peers.port import Network
 from twistedetcd.peers.rafthttp.headers import Advertised
 from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
-from twistedetcd.peers.transport import PeerTransport
 from twistedetcd.protocols.yielding import GiveWay, keep_on
 from twistedetcd.raft.types import Message
 

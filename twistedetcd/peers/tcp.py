@@ -24,9 +24,9 @@ from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import IPeerTransportFactory, PluginOption
 from twistedetcd.peers.auto import AutoTransport
 from twistedetcd.peers.limits import SILENCE_SECONDS, Limits
+from twistedetcd.peers.native.transport import PeerTransport
 from twistedetcd.peers.rafthttp.headers import Advertised
 from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
-from twistedetcd.peers.transport import PeerTransport
 from twistedetcd.protocols.tls import ClientTLS, TLSFileError, TLSOptions
 from twistedetcd.protocols.tls.addresses import SystemNames, address_problem
 from twistedetcd.protocols.tls.admission import AdmittingFactory

@@ -116,7 +116,7 @@ def _fail(late: Deferred[IProtocol]) -> None:
 
 @dataclass
 class Place:
-    """One member's view of the in-memory network; implements `twistedetcd.peers.transport.Network`."""
+    """One member's view of the in-memory network; implements `twistedetcd.peers.port.Network`."""
 
     network: MemoryNetwork
     member: int

@@ -17,7 +17,7 @@ from zope.interface import implementer
 from twistedetcd.config import ETCD_VERSION
 from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import IPeerTransportFactory, PluginOption
-from twistedetcd.peers.transport import PeerTransport
+from twistedetcd.peers.native.transport import PeerTransport
 
 DIAL_SECONDS = 2.0
 FRAME_BYTES_MAX = 16 << 20

@@ -11,7 +11,7 @@ from twisted.internet.error import ConnectError
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.peers.transport import PeerTransport
+from twistedetcd.peers.native.transport import PeerTransport
 from twistedetcd.testing.clock import SimulatedClock
 from twistedetcd.testing.peertransport import STEP_SECONDS, PeerTransportKit
 from twistedetcd_parts.transport import FRAME_BYTES_MAX, UnixNetwork

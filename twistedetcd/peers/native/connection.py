@@ -19,9 +19,9 @@ from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.peers.frames import PROTOCOL, FrameError, Frames, Hello, Kind, frame
 from twistedetcd.peers.limits import GREETING_SECONDS, Limits
 from twistedetcd.peers.limits import SILENCE_SECONDS as SILENCE_SECONDS
+from twistedetcd.peers.native.frames import PROTOCOL, FrameError, Frames, Hello, Kind, frame
 from twistedetcd.peers.outbox import Outbox
 from twistedetcd.protocols.tcp import send_at_once
 from twistedetcd.protocols.tls.verification import refusal

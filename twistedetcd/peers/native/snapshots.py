@@ -20,9 +20,9 @@ from twisted.python.failure import Failure
 
 from twistedetcd.errors import EtcdError, MemberError
 from twistedetcd.interfaces import IImage, IImageSink, IRaftReceiver
-from twistedetcd.peers.connection import Owner, PeerConnection, Refused
-from twistedetcd.peers.frames import FrameError, Hello, Kind, frame
 from twistedetcd.peers.limits import FINISH_SECONDS_MAX, PIECE_BYTES, PIECE_SECONDS, Limits
+from twistedetcd.peers.native.connection import Owner, PeerConnection, Refused
+from twistedetcd.peers.native.frames import FrameError, Hello, Kind, frame
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.raft.types import Message
 from twistedetcd.util.checksum import crc32c
@@ -43,7 +43,7 @@ class OutgoingImage(Owner):
         limits: The frame size limit and read timeout.
         message: The Raft snapshot message.
         image: The database snapshot.
-        greet: Validates the peer's handshake; see `twistedetcd.peers.connection.Owner.greet`.
+        greet: Validates the peer's handshake; see `twistedetcd.peers.native.connection.Owner.greet`.
         over: Called once with this transfer, whether it succeeded, and the reason if it failed.
     """
 

@@ -12,9 +12,9 @@ from twisted.python.failure import Failure
 
 from twistedetcd.errors import Code, EtcdError, TimeoutError, TooManyRequestsError
 from twistedetcd.interfaces import IRaftReceiver
-from twistedetcd.peers.connection import PeerConnection
-from twistedetcd.peers.frames import FrameError, Kind, frame
 from twistedetcd.peers.limits import ANSWER_BYTES_MAX, ASKS_MAX, QUESTION_BYTES_MAX
+from twistedetcd.peers.native.connection import PeerConnection
+from twistedetcd.peers.native.frames import FrameError, Kind, frame
 
 ANSWERING_MAX = 1000
 """Maximum incoming peer RPCs handled concurrently; further ones are rejected."""

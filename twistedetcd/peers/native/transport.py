@@ -34,20 +34,20 @@ from twistedetcd.interfaces import (
     IRaftReceiver,
     PeerStatistics,
 )
-from twistedetcd.peers.connection import (
+from twistedetcd.peers.limits import SILENCE_SECONDS, Limits
+from twistedetcd.peers.native.connection import (
     BROKEN,
     UNREADABLE,
     Owner,
     PeerConnection,
     Refused,
 )
-from twistedetcd.peers.dialing import Line
-from twistedetcd.peers.frames import FrameError, Hello, Kind, Lane, frame
-from twistedetcd.peers.limits import SILENCE_SECONDS, Limits
-from twistedetcd.peers.peer import Peer
+from twistedetcd.peers.native.dialing import Line
+from twistedetcd.peers.native.frames import FrameError, Hello, Kind, Lane, frame
+from twistedetcd.peers.native.peer import Peer
+from twistedetcd.peers.native.rpc import PeerRPC
+from twistedetcd.peers.native.snapshots import IncomingImage, OutgoingImage
 from twistedetcd.peers.port import Network, PeerPortFactory
-from twistedetcd.peers.rpc import PeerRPC
-from twistedetcd.peers.snapshots import IncomingImage, OutgoingImage
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.protocols.yielding import GiveWay, keep_on
 from twistedetcd.raft.types import URGENT, Message, MessageType
@@ -327,7 +327,7 @@ class PeerTransport(Owner):
         """Return the protocol for an inbound connection; see `twistedetcd.peers.port.PortOwner`."""
         return PeerConnection(self, self._clock, self._limits)
 
-    # Callbacks of inbound connections; see `twistedetcd.peers.connection.Owner`.
+    # Callbacks of inbound connections; see `twistedetcd.peers.native.connection.Owner`.
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> Hello:
         self.check_greeting(connection, theirs)

@@ -10,9 +10,9 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime, IStreamClien
 from twisted.internet.protocol import Factory
 from twisted.python.failure import Failure
 
-from twistedetcd.peers.connection import Owner, PeerConnection, Refused
-from twistedetcd.peers.frames import Hello, Kind
 from twistedetcd.peers.limits import AGAIN_SECONDS, AGAIN_SECONDS_MAX, ATTEMPT_SECONDS, Limits
+from twistedetcd.peers.native.connection import Owner, PeerConnection, Refused
+from twistedetcd.peers.native.frames import Hello, Kind
 from twistedetcd.peers.outbox import Outbox
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-from twistedetcd.peers.connection import PeerConnection
-from twistedetcd.peers.dialing import Line
-from twistedetcd.peers.frames import Lane
+from twistedetcd.peers.native.connection import PeerConnection
+from twistedetcd.peers.native.dialing import Line
+from twistedetcd.peers.native.frames import Lane
 from twistedetcd.peers.traffic import PeerTraffic
 
 TWIN_TIMES, TWIN_SECONDS = 10, 20.0
