@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import Enum
 from typing import NamedTuple
 
@@ -10,6 +10,9 @@ from twistedetcd.pb.auth_pb2 import Permission, Role, User
 from twistedetcd.util.intervals import Intervals
 
 _OPEN_END = b"\0"
+
+STABLE_SORT_MAX = 12
+"""Go's ``sort.Sort`` keeps the order of equal elements only up to this length."""
 
 
 class Access(Enum):
@@ -58,3 +61,14 @@ def _add(keys: Intervals, key: bytes, end: bytes) -> None:
         keys.add(key, None)
     else:
         keys.add(key, end or key + b"\0")
+
+
+def has_ambiguous_order(permissions: Sequence[Permission]) -> bool:
+    """Return whether etcd may order a role's permissions differently, which affects later grants."""
+    return len(permissions) > max(STABLE_SORT_MAX, len({permission.key for permission in permissions}))
+
+
+def is_ambiguous_grant(permissions: Sequence[Permission], granted: Permission) -> bool:
+    """Return whether a grant may give etcd a different role than this server."""
+    ends = [permission.range_end for permission in permissions if permission.key == granted.key]
+    return ends != [granted.range_end] and has_ambiguous_order([*permissions, granted])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from unittest import mock
 
 from tests.cli.ctl import RUNS_ON, CtlCase
-from twistedetcd.cli.ctl import check
+from twistedetcd.cli.ctl import check, endpoints
 
 
 class MirrorTests(CtlCase):
@@ -74,7 +74,7 @@ class CheckTests(CtlCase):
         pages = [b"a 1\nprocess_resident_memory_bytes 1e+06\n", b"process_resident_memory_bytes 3097152\n"]
         opened = mock.mock_open()
         opened.return_value.read.side_effect = pages
-        self.patch(check, "urlopen", opened)
+        self.patch(endpoints, "urlopen", opened)
         self.assertIn("PASS: Approximate system memory used : 2.00 MB.\n", self.done("check datascale"))
         self.assertEqual("http://127.0.0.1:2379/metrics", opened.call_args[0][0])
 

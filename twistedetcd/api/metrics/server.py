@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from prometheus_client.core import Metric
 
+from twistedetcd import __version__
 from twistedetcd.api.metrics.families import counter, counters, gauge, gauges, histogram, histograms
 from twistedetcd.api.rpc.watch import STREAMS
 from twistedetcd.apply import request as kinds
@@ -138,6 +139,8 @@ def _versions(member: EtcdServer) -> Iterator[Metric]:
     server_id = f"{member.identity.id:x}"
     yield gauges("etcd_server_id", "The ID of this member.", [({"server_id": server_id}, 1)])
     yield gauges("etcd_server_version", "etcd version implemented.", [({"server_version": ETCD_VERSION}, 1)])
+    info = {"version": __version__, "appliers": member.cluster.appliers}
+    yield gauges("twistedetcd_server_info", "Release, and the cluster's applier plugins.", [(info, 1)])
     if member.cluster.version:
         version = ".".join(member.cluster.version.split(".")[:2])
         yield gauges("etcd_cluster_version", "Agreed cluster version.", [({"cluster_version": version}, 1)])

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import os
-import ssl
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from itertools import count
 from math import sqrt
 from typing import Any, NamedTuple
-from urllib.request import urlopen
 
 from twisted.internet.defer import Deferred, gatherResults
 
 from twistedetcd.cli.commands import Command
+from twistedetcd.cli.ctl import migration
+from twistedetcd.cli.ctl.endpoints import http_get
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import BAD_FEATURE, INVALID_INPUT, CommandError
 from twistedetcd.cli.flags import SWITCH, TEXT, Flag
@@ -233,18 +233,8 @@ async def _datascale(ctl: Invocation) -> None:
 
 def _memory_bytes(ctl: Invocation, endpoint: str, when: str) -> float:
     """Return a member's resident memory from ``/metrics``; no RPC reports it."""
-    settings = ctl.settings
-    url = endpoint if "://" in endpoint else f"http://{endpoint}"
-    context = None
     try:
-        if url.startswith("https://"):
-            context = ssl.create_default_context(cafile=settings["cacert"] or None)
-            if settings["cert"]:
-                context.load_cert_chain(settings["cert"], settings["key"])
-            if settings["insecure-skip-tls-verify"]:
-                context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        with urlopen(f"{url}/metrics", timeout=settings["command-timeout"], context=context) as answer:
-            lines = answer.read().decode().splitlines()
+        lines = http_get(ctl, endpoint, "/metrics").splitlines()
     except OSError as error:
         ctl.output.lines([f"fetch error: {error}"])
         lines = []
@@ -266,7 +256,8 @@ def _flags(name: str, loads: dict[str, _Load], unit: str) -> tuple[Flag, ...]:
 
 
 COMMANDS = (
-    Command("check", "<subcommand>", "Run load tests against the cluster"),
+    Command("check", "<subcommand>", "Run load tests and migration checks against the cluster"),
+    migration.COMMAND,
     Command(
         "check perf",
         "",

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
+from urllib.request import urlopen
 
 from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import Rows
@@ -56,10 +58,25 @@ async def _endpoints(ctl: Invocation) -> Sequence[str]:
     return [url for member in answer.members for url in member.clientURLs]
 
 
-async def _call_one(ctl: Invocation, endpoint: str, method: str, request: Any) -> Any:
+async def call_one(ctl: Invocation, endpoint: str, method: str, request: Any) -> Any:
     """Make a unary call to one specific endpoint."""
     channel = ctl.outside.connect(ctl.settings, [endpoint])
     return await channel.call(f"{SERVICES}{method}", request, ctl.settings["command-timeout"])
+
+
+def http_get(ctl: Invocation, endpoint: str, path: str) -> str:
+    """Return the body of one of a member's HTTP endpoints. Blocks, and may raise `OSError`."""
+    settings = ctl.settings
+    url = endpoint if "://" in endpoint else f"http://{endpoint}"
+    context = None
+    if url.startswith("https://"):
+        context = ssl.create_default_context(cafile=settings["cacert"] or None)
+        if settings["cert"]:
+            context.load_cert_chain(settings["cert"], settings["key"])
+        if settings["insecure-skip-tls-verify"]:
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    with urlopen(f"{url}{path}", timeout=settings["command-timeout"], context=context) as response:
+        return str(response.read().decode())
 
 
 async def _health(ctl: Invocation) -> None:
@@ -92,7 +109,7 @@ async def _health_of(ctl: Invocation, endpoint: str) -> dict[str, Any]:
     began = clock.seconds()
     error = ""
     try:
-        await _call_one(ctl, endpoint, "KV/Range", RangeRequest(key=b"health"))
+        await call_one(ctl, endpoint, "KV/Range", RangeRequest(key=b"health"))
     except PermissionDeniedError:
         pass  # the denial also went through consensus
     except EtcdError as refusal:
@@ -100,7 +117,7 @@ async def _health_of(ctl: Invocation, endpoint: str) -> dict[str, Any]:
     took = duration_text(clock.seconds() - began)
     if not error:
         try:
-            alarms = (await _call_one(ctl, endpoint, "Maintenance/Alarm", AlarmRequest())).alarms
+            alarms = (await call_one(ctl, endpoint, "Maintenance/Alarm", AlarmRequest())).alarms
         except EtcdError:
             error = "Unable to fetch the alarm list"
         else:
@@ -137,7 +154,7 @@ async def _call_each(
     answers, failure = [], ""
     for endpoint in await _endpoints(ctl):
         try:
-            answers.append((endpoint, await _call_one(ctl, endpoint, method, request)))
+            answers.append((endpoint, await call_one(ctl, endpoint, method, request)))
         except EtcdError as error:
             failure = ctl.explained(error)
             ctl.errors.lines([f"Failed to get the {what} of endpoint {endpoint} ({failure})"])
@@ -225,7 +242,7 @@ async def _defragment(ctl: Invocation) -> None:
     for endpoint in await _endpoints(ctl):
         began = clock.seconds()
         try:
-            await _call_one(ctl, endpoint, "Maintenance/Defragment", DefragmentRequest())
+            await call_one(ctl, endpoint, "Maintenance/Defragment", DefragmentRequest())
         except EtcdError as error:
             took, reason = duration_text(clock.seconds() - began), ctl.explained(error)
             ctl.errors.lines([f"Failed to defragment etcd member[{endpoint}]. took {took}. ({reason})"])

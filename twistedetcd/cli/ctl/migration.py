@@ -1,0 +1,238 @@
+"""``check migration``: a read-only preflight check for moving a cluster between etcd and twistedetcd."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from http.client import HTTPException
+from typing import Any
+from urllib.error import HTTPError
+
+from prometheus_client.parser import text_string_to_metric_families
+
+from twistedetcd.auth.permissions import STABLE_SORT_MAX, has_ambiguous_order
+from twistedetcd.auth.store import check_name
+from twistedetcd.cli.commands import Command
+from twistedetcd.cli.ctl.endpoints import call_one, http_get
+from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.errors import BAD_ARGUMENTS, CommandError
+from twistedetcd.cli.flags import TEXT, Flag
+from twistedetcd.errors import EtcdError, NameTooLongError
+from twistedetcd.pb import rpc_pb2 as pb
+
+OURS, ETCD = "twistedetcd", "etcd"
+TESTED_PATCH = {"3.5": 33, "3.6": 17, "3.7": 4}
+"""The supported etcd series, and the patch release of each that mixed clusters were tested with."""
+_OLD_RELEASE = "0.1.0"
+
+
+@dataclass
+class Surveyed:
+    """What a member reports about itself. The implementation is empty if it was not reached."""
+
+    id: int
+    name: str
+    is_learner: bool = False
+    implementation: str = ""
+    version: str = ""
+    storage_version: str = ""
+    endpoint: str = ""
+
+
+@dataclass
+class Survey:
+    """The state of a cluster, as far as a migration depends on it."""
+
+    members: list[Surveyed] = field(default_factory=list)
+    cluster_version: str = ""
+    downgrade: str = ""
+    appliers: str = ""
+    problems: list[str] = field(default_factory=list)
+
+
+def _series(version: str) -> str:
+    return ".".join(version.split(".")[:2])
+
+
+async def _check_migration(ctl: Invocation) -> None:
+    target = ctl.flags["to"]
+    if target != OURS and target not in TESTED_PATCH:
+        raise CommandError(f"--to must be one of {', '.join([OURS, *TESTED_PATCH])}", BAD_ARGUMENTS)
+    survey = Survey()
+    for listed in (await ctl.call("Cluster/MemberList", pb.MemberListRequest(linearizable=True))).members:
+        member = Surveyed(listed.ID, listed.name or f"{listed.ID:x}", listed.isLearner)
+        survey.members.append(member)
+        _identify(ctl, survey, member, listed.clientURLs)
+        runs = f"{member.implementation} {member.version}".strip() or "unknown"
+        role = "learner" if member.is_learner else "voter"
+        ctl.output.lines([f"Member {member.name} ({member.id:x}): {runs}, {role}"])
+    ctl.output.lines([f"Cluster version: {survey.cluster_version or 'unknown'}"])
+    await _compare_voters(ctl, survey)
+    await _check_auth(ctl, survey)
+    problems = dict.fromkeys([*survey.problems, *unsupported(survey, target)])
+    ctl.output.lines(f"WARNING: {warning}" for warning in _untested(survey))
+    ctl.output.lines(f"FAIL: {problem}" for problem in problems)
+    if problems:
+        ctl.output.lines(["Next step: resolve the failures above and run this check again."])
+        raise CommandError("the cluster is not ready for migration")
+    ctl.output.lines(["PASS", f"Next step: {next_step(survey, target, ctl.program)}"])
+
+
+def _identify(ctl: Invocation, survey: Survey, member: Surveyed, urls: Sequence[str]) -> None:
+    """Read a member's HTTP endpoints, which learners serve too, from the first URL that works."""
+    problem = "has not started: start it or remove it"
+    for url in urls:
+        try:
+            versions = json.loads(http_get(ctl, url, "/version"))
+            families = text_string_to_metric_families(http_get(ctl, url, "/metrics"))
+            labels = {sample.name: sample.labels for family in families for sample in family.samples}
+            member.version, survey.cluster_version = versions["etcdserver"], _series(versions["etcdcluster"])
+            if _series(member.version) == "3.5" and _has_v2_keys(ctl, url):
+                survey.problems.append("the cluster has v2 keys, which are not migrated: delete them")
+        except (OSError, HTTPException, ValueError, KeyError) as error:
+            problem = f"cannot be queried at {url}: {error}"
+            continue
+        member.endpoint, member.storage_version = url, _series(versions.get("storage", ""))
+        if labels.get("etcd_server_go_version", {}).get("server_go_version", "").startswith("go"):
+            member.implementation = ETCD
+        else:
+            info = labels.get("twistedetcd_server_info", {})
+            member.implementation, member.version = OURS, info.get("version", _OLD_RELEASE)
+            survey.appliers = survey.appliers or info.get("appliers", "")
+        return
+    survey.problems.append(f"member {member.name} {problem}")
+
+
+def _has_v2_keys(ctl: Invocation, url: str) -> bool:
+    try:
+        return "nodes" in json.loads(http_get(ctl, url, "/v2/keys"))["node"]
+    except HTTPError as error:
+        if error.code != 404:
+            raise
+        return False
+
+
+async def _call_voters(ctl: Invocation, survey: Survey, method: str, request: Any) -> dict[str, Any]:
+    """Return each reachable voter's response by name. Learners serve neither logins nor hashes."""
+    responses = {}
+    for member in survey.members:
+        if member.endpoint and not member.is_learner:
+            try:
+                responses[member.name] = await call_one(ctl, member.endpoint, method, request)
+            except EtcdError as error:
+                survey.problems.append(f"{method} failed on member {member.name}: {error.message}")
+    return responses
+
+
+async def _compare_voters(ctl: Invocation, survey: Survey) -> None:
+    statuses = (await _call_voters(ctl, survey, "Maintenance/Status", pb.StatusRequest())).values()
+    for status in statuses:
+        survey.problems += [f"the cluster reports {error.strip()}" for error in status.errors]
+        if status.downgradeInfo.enabled:
+            survey.downgrade = _series(status.downgradeInfo.targetVersion)
+    revisions = {status.header.revision for status in statuses}
+    # An idle cluster may be compacted at its current revision, which etcd hashes afresh only if asked for 0.
+    for revision in (0, min(revisions, default=0))[len(revisions) > 1 :]:
+        hashes = await _call_voters(ctl, survey, "Maintenance/HashKV", pb.HashKVRequest(revision=revision))
+        spans = {(one.compact_revision, revision or one.header.revision) for one in hashes.values()}
+        if len(spans) == 1:
+            break
+    else:
+        survey.problems.append("the hashes are not comparable, for example because of a running compaction")
+        return
+    [(_, revision)] = spans
+    names = defaultdict(list)
+    for name, response in hashes.items():
+        names[response.hash].append(name)
+    ctl.output.lines(f"Hash at revision {revision}: {one} on {', '.join(names[one])}" for one in names)
+    if len(names) > 1:
+        survey.problems.append("the hashes differ: replace the members that disagree with the majority")
+
+
+async def _check_auth(ctl: Invocation, survey: Survey) -> None:
+    says = "cannot read the users and roles, which needs the root role and names in valid UTF-8: {}"
+    users = (await ctl.call("Auth/UserList", pb.AuthUserListRequest(), says=says)).users
+    roles = (await ctl.call("Auth/RoleList", pb.AuthRoleListRequest(), says=says)).roles
+    for name in (*users, *roles):
+        try:
+            check_name(name)
+        except NameTooLongError:
+            survey.problems.append(f"the name of user or role {name[:20]}... is too long: delete it")
+    for name in roles:
+        role = await ctl.call("Auth/RoleGet", pb.AuthRoleGetRequest(role=name), says=says)
+        if has_ambiguous_order(role.perm):
+            survey.problems.append(
+                f"role {name} has more than {STABLE_SORT_MAX} permissions, some with the same start key: "
+                "split it"
+            )
+
+
+def unsupported(survey: Survey, target: str) -> Iterator[str]:
+    """Yield what rules out a mixed cluster on the way to ``target``."""
+    for member in survey.members:
+        if member.implementation == ETCD and _series(member.version) not in TESTED_PATCH:
+            yield f"member {member.name} runs etcd {member.version}; supported: {', '.join(TESTED_PATCH)}"
+        if member.implementation == OURS and member.version == _OLD_RELEASE:
+            yield f"member {member.name} runs a release that cannot connect to etcd: upgrade it"
+    if survey.appliers and target != OURS:
+        yield f"etcd cannot run the applier plugins {survey.appliers!r}: restart all members without them"
+    if sum(member.is_learner for member in survey.members) > 1:
+        yield "a mixed cluster supports one learner at a time: promote or remove the others"
+
+
+def _untested(survey: Survey) -> Iterator[str]:
+    for member in survey.members:
+        series, _, patch = member.version.partition("-")[0].rpartition(".")
+        if member.implementation == ETCD and int(patch) < TESTED_PATCH.get(series, 0):
+            yield (
+                f"member {member.name} runs etcd {member.version}, which may apply some requests "
+                f"differently: upgrade it to {series}.{TESTED_PATCH[series]} or later"
+            )
+
+
+def next_step(survey: Survey, target: str, program: str) -> str:
+    """Return the instructions that take a healthy cluster one step closer to ``target``."""
+
+    def step(text: str, *commands: str) -> str:
+        return "\n".join([text, *(f"  {program} {command}" for command in commands)])
+
+    wanted = OURS if target == OURS else ETCD
+    remaining = [member for member in survey.members if member.implementation != wanted]
+    for learner in (member for member in survey.members if member.is_learner):
+        if learner in remaining:
+            return step(f"remove the learner {learner.name}:", f"member remove {learner.id:x}")
+        return step(f"promote {learner.name} once it has caught up:", f"member promote {learner.id:x}")
+    if not remaining:
+        return f"none; every member runs {wanted}."
+    highest = "3.6" if target == OURS else target
+    if survey.cluster_version > highest and not survey.downgrade:
+        return step(
+            "lower the cluster version, then run this check again:",
+            f"downgrade validate {highest}",
+            f"downgrade enable {highest}",
+        )
+    stored = [member.storage_version for member in survey.members if survey.downgrade]
+    if max([survey.cluster_version, *stored]) > highest:
+        return f"wait for the cluster and storage versions to reach {highest}, then run this check again."
+    old, new = remaining[0], OURS if target == OURS else f"etcd {target}"
+    if len(survey.members) % 2 == 0 and len(remaining) < len(survey.members):
+        return step(f"remove {old.name} if its replacement has been promoted:", f"member remove {old.id:x}")
+    swap = "restart" if target == OURS else "stop, convert (twistedetcdutl convert --to=etcd) and restart"
+    return step(
+        f"{swap} {old.name} as {new} on its data directory, or run this and then start {new} as a learner:",
+        "member add NAME --learner --peer-urls=URL",
+        *(["downgrade cancel"] if survey.downgrade and target != OURS else []),
+    )
+
+
+COMMAND = Command(
+    "check migration",
+    "",
+    "Check that the cluster can migrate between etcd and twistedetcd",
+    _check_migration,
+    (Flag("to", TEXT, OURS, "Migration target: twistedetcd, or etcd 3.5, 3.6 or 3.7"),),
+    "Contacts every member at its client URL, changes nothing, and prints the next step.",
+    example="check migration --to=3.6",
+)
