@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any
 
 from google.protobuf.message import Message
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred, DeferredLock
 from twisted.logger import Logger
 
 from twistedetcd.api.calls import answer, method
@@ -20,6 +20,7 @@ from twistedetcd.api.security.access import Access
 from twistedetcd.api.security.passwords import Passwords, check_length
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.users import etcd_password_hash
+from twistedetcd.auth.permissions import STABLE_SORT_MAX, is_ambiguous_grant
 from twistedetcd.auth.store import ROOT, Caller
 from twistedetcd.errors import (
     AuthFailedError,
@@ -48,6 +49,7 @@ class AuthAPI:
         self._access = access
         self._auth = member.auth
         self._passwords = passwords
+        self._one_grant = DeferredLock()
 
     def methods(self) -> dict[str, Method]:
         pb = rpc_pb2
@@ -69,9 +71,7 @@ class AuthAPI:
             "RoleGet": self._reading(pb.AuthRoleGetRequest, self._is_holder, self._role_get),
             "RoleList": self._reading(pb.AuthRoleListRequest, self._is_root, self._role_list),
             "RoleDelete": self._changing(pb.AuthRoleDeleteRequest, kinds.AUTH_ROLE_DELETE),
-            "RoleGrantPermission": self._changing(
-                pb.AuthRoleGrantPermissionRequest, kinds.AUTH_ROLE_GRANT_PERMISSION
-            ),
+            "RoleGrantPermission": method(self._member, pb.AuthRoleGrantPermissionRequest, self._grant),
             "RoleRevokePermission": self._changing(
                 pb.AuthRoleRevokePermissionRequest, kinds.AUTH_ROLE_REVOKE_PERMISSION
             ),
@@ -125,6 +125,28 @@ class AuthAPI:
         reply = Reply()
         self._access.propose(kind, raw, request, call, reply)
         return await reply.done
+
+    def _grant(self, call: ServerCall, raw: bytes, request: Any) -> None:
+        if self._member.clustering.etcd_members.present:
+            checked = partial(self._one_grant.run, self._grant_mixed, call, raw, request)
+            self._access.for_root(call, lambda: answer(call, checked()))
+        else:
+            self._change(kinds.AUTH_ROLE_GRANT_PERMISSION, call, raw, request)
+
+    async def _grant_mixed(self, call: ServerCall, raw: bytes, request: Any) -> bytes:
+        """Grant a permission beside Go etcd members. The check must see the result of every earlier grant."""
+        if call.done:
+            raise CancelledError
+        await self._member.caught_up()
+        permissions = (
+            self._auth.role(request.name).keyPermission if request.name in self._auth.roles() else ()
+        )
+        if is_ambiguous_grant(permissions, request.perm):
+            self._member.clustering.etcd_members.reject(
+                f"may store a different role if it has more than {STABLE_SORT_MAX} permissions and some have "
+                "the same start key: use another role"
+            )
+        return await self._change_if_known(kinds.AUTH_ROLE_GRANT_PERMISSION, call, raw, request)
 
     def user_add(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Add a user. Only the password's hash is replicated."""

@@ -11,6 +11,7 @@ from twistedetcd.api.calls import answer, method
 from twistedetcd.api.security.access import Access, check_user
 from twistedetcd.cluster.member import Member
 from twistedetcd.cluster.urls import parse_peer_urls
+from twistedetcd.errors import TooManyLearnersError
 from twistedetcd.pb import rpc_pb2
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.grpc.calls import ServerCall
@@ -51,6 +52,9 @@ class ClusterAPI:
         self._access.for_root(call, lambda: self._add(call, urls, request.isLearner))
 
     def _add(self, call: ServerCall, urls: tuple[str, ...], is_learner: bool) -> None:
+        if is_learner and self._member.cluster.learners and self._member.clustering.etcd_members.present:
+            # Each member applies its own --max-learners, and etcd's is not known here.
+            raise TooManyLearnersError
         member, added = self._member.clustering.membership.add(urls, is_learner)
         response = rpc_pb2.MemberAddResponse(member=_message(member))
         self._answer(call, added, response)

@@ -16,10 +16,14 @@ from twisted.internet.defer import Deferred
 
 from twistedetcd.api.calls import refuse
 from twistedetcd.api.security.identity import Identity
+from twistedetcd.apply import etcd_hazards
 from twistedetcd.apply.permissions import Permissions
+from twistedetcd.apply.request import TXN
+from twistedetcd.apply.txn import apart
 from twistedetcd.auth.store import NOBODY, Caller
 from twistedetcd.errors import AuthOldRevisionError, Code, EtcdError, UserEmptyError
 from twistedetcd.interfaces import Work
+from twistedetcd.pb.rpc_pb2 import TxnRequest
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import Waiter
@@ -35,6 +39,7 @@ class Access:
 
     def __init__(self, member: EtcdServer, identity: Identity) -> None:
         self._member = member
+        self._etcd_members = member.clustering.etcd_members
         self.identity = identity
         self._caller = identity.caller
         self.auth = member.auth
@@ -130,15 +135,31 @@ class Access:
             EtcdError: The proposal is rejected while authentication is disabled.
         """
         waiter = call if waiter is None else waiter
+        propose = self._propose_mixed if self._etcd_members.present and kind == TXN else self._member.propose
         if not self.auth.enabled:
-            self._member.propose(kind, raw, message, waiter)
+            propose(kind, raw, message, waiter)
             return
         self.admit(
             call,
             lambda caller: self._check_proposal(kind, caller, message),
-            lambda caller: self._member.propose(kind, raw, message, waiter, caller),
+            lambda caller: propose(kind, raw, message, waiter, caller),
             partial(refuse, waiter),
         )
+
+    def _propose_mixed(
+        self, kind: str, raw: bytes, message: Any, waiter: Waiter | None, caller: Caller | None = None
+    ) -> None:
+        """Propose a transaction in a cluster that has Go etcd members."""
+        transaction = apart(message)
+        if etcd_hazards.puts_deleted_key(transaction):
+            self._etcd_members.reject(
+                "can crash if a transaction deletes an open-ended range and then puts a key in it: "
+                "use two transactions"
+            )
+        if etcd_hazards.has_fallible_range(transaction, self.auth.enabled):
+            # This member applies the original, so that the response has the shape of the request.
+            message, raw = TxnRequest.FromString(raw), etcd_hazards.with_nested_ranges(raw)
+        self._member.propose(kind, raw, message, waiter, caller)
 
     def _check_proposal(self, kind: str, caller: Caller, message: Any) -> None:
         if caller is NOBODY:  # also for requests that need no permission, such as a lease grant

@@ -49,6 +49,14 @@ class LogTrimmer:
         if forgotten >= storage.first_index():
             storage.compact(forgotten)
 
+    def drop(self, applied: int, conf_state: ConfState) -> None:
+        """Drop all entries up to ``applied``, whatever the limits."""
+        if applied >= self._storage.first_index():
+            if applied > self._storage.snapshot().index:
+                self._storage.create_snapshot(applied, conf_state)
+            self._storage.compact(applied)
+            self.reset()
+
     def reset(self) -> None:
         """Clear the size accounting after a snapshot has replaced the log."""
         self._pieces.clear()

@@ -304,6 +304,13 @@ class RaftNode:
         """Ask raft to transfer leadership to a member."""
         self._raft.transfer_leader(to)
 
+    def drop_applied_entries(self) -> int:
+        """Drop the applied entries, so that followers get a snapshot instead; return the last one's index."""
+        status = self._raft.status()
+        applied = min(self.applied_index, status.applied)
+        self._log_trimmer.drop(applied, status.configuration)
+        return applied
+
     def record_snapshot(self, snapshot: Snapshot) -> Deferred[None]:
         """
         Record a durable snapshot in the WAL, after any save in flight. Calls must not overlap.

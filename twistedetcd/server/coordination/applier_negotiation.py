@@ -2,7 +2,7 @@
 Cluster-wide agreement on the applier plugins that change results.
 
 All members must switch plugins at the same entry, or their stores would diverge. The leader proposes that
-entry once every member is configured with the same plugins as itself.
+entry once every member is configured with the same plugins as itself. A Go etcd member never is.
 """
 
 from __future__ import annotations
@@ -42,6 +42,7 @@ class ApplierNegotiation:
         wanted: str,
         peers: Peers,
         propose: Callable[[str, Message, Waiter | None], None],
+        may_be_etcd: Callable[[Member], bool],
     ) -> None:
         self._clock = clock
         self._cluster = cluster
@@ -49,6 +50,7 @@ class ApplierNegotiation:
         self._wanted = wanted
         self._peers = peers
         self._propose = propose
+        self._may_be_etcd = may_be_etcd
         self._timer: IDelayedCall | None = None
         self._term = 0  # incremented on role changes, to ignore stale responses
         self._logged = ""
@@ -82,12 +84,14 @@ class ApplierNegotiation:
         )
 
     def _answered(self, results: list[tuple[bool, Any]], others: list[Member], term: int) -> None:
-        if term != self._term:
+        asked = {self._id, *(member.id for member in others)}
+        if term != self._term or any(member.id not in asked for member in self._cluster.members):
             return
         differing = [
             member.name or f"{member.id:x}"
             for member, (_, links) in zip(others, results, strict=True)
-            if links != self._wanted and (links is not None or has_started(member))
+            if links != self._wanted
+            and (links is not None or has_started(member) or self._may_be_etcd(member))
         ]
         if differing:
             self._report(", ".join(differing))

@@ -33,8 +33,11 @@ LEARN_SECONDS = 2.0
 """Interval at which members of an unknown or older release are asked again."""
 CAPABILITIES = "capabilities"
 """The peer RPC that returns a member's capabilities, separated by spaces."""
+ETCD = "etcd"
+"""The reply that the transport gives on behalf of a Go etcd member."""
 
 _OURS = frozenset({*kinds.SUPPORTED_KINDS, kinds.ALARM_CHANGE, kinds.ETCD_TOKENS})
+_OF_ETCD = _OURS - {kinds.APPLIERS_SET} | {ETCD}
 _SILENT = (
     "has never reported its release, and an earlier one would misapply this request: start it or remove it"
 )
@@ -75,7 +78,10 @@ class Capabilities:
         self._known: dict[int, frozenset[str]] = {}
         self._asked_on: dict[int, float | None] = {}
         """For each member, when the connection was made on which it last replied."""
+        self._asking: set[tuple[int, float | None]] = set()
         self._timer: IDelayedCall | None = None
+        self.on_reply: list[Callable[[int], None]] = []
+        """Called with a member's id after its reply is recorded."""
         try:
             lines = map(str.split, saved.content.decode().splitlines())
             self._known = {int(number, 16): frozenset(names) for number, *names in lines}
@@ -90,7 +96,7 @@ class Capabilities:
         if outdated := [member for member in self._cluster.members if not self._is_current(member)]:
             self._timer = self._clock.callLater(LEARN_SECONDS, self.learn)
             for member in outdated:
-                self._ask(member)
+                self._ask(member.id)
 
     def stop(self) -> None:
         """Stop asking at intervals."""
@@ -116,7 +122,7 @@ class Capabilities:
         # Members may be added while others are being asked.
         while members := [member for member in self._cluster.members if member.id not in asked]:
             asked.update(member.id for member in members)
-            await DeferredList([self._ask(member) for member in members if self._worth_waiting_for(member)])
+            await DeferredList([self._ask(one.id) for one in members if self._worth_waiting_for(one)])
             for member in members:
                 known = self._known.get(member.id)
                 if known is None and silently_misapplied and has_started(member):
@@ -127,32 +133,53 @@ class Capabilities:
     async def is_lacking(self, capability: str) -> bool:
         """Return whether a member is known to lack a capability. Asks only those that have reconnected."""
         others = [member for member in self._cluster.members if member.id != self._id]
-        since = self._peers.active_since
-        await DeferredList(
-            [self._ask(one) for one in others if since(one.id) not in (None, self._asked_on.get(one.id))]
-        )
+        await DeferredList([self._ask(one.id) for one in others if self._has_reconnected(one.id)])
         return any(capability not in self._known.get(member.id, _OURS) for member in others)
 
+    def is_etcd(self, member: int) -> bool | None:
+        """Return whether a member was Go etcd when it last replied; ``None`` if it never has."""
+        known = self._known.get(member)
+        return None if known is None else ETCD in known
+
+    def refresh(self, member: int) -> None:
+        """Ask a member again, unless it has replied on its current connection: it may have been swapped."""
+        connection = member, self._peers.active_since(member)
+        if connection[1] is None:
+            self._ask(member)
+        elif self._has_reconnected(member) and connection not in self._asking:
+            self._asking.add(connection)
+            self._ask(member).addCallback(lambda _: self._asking.discard(connection))
+
+    def _has_reconnected(self, member: int) -> bool:
+        return self._peers.active_since(member) not in (None, self._asked_on.get(member))
+
     def _is_current(self, member: Member) -> bool:
-        return member.id == self._id or _OURS.issubset(self._known.get(member.id, ()))
+        known = self._known.get(member.id, ())
+        return member.id == self._id or ETCD in known or _OURS.issubset(known)
 
     def _worth_waiting_for(self, member: Member) -> bool:
         # A connected member is always asked again, because it may have been rolled back.
         connected = self._peers.active_since(member.id) is not None
         return connected or (has_started(member) and not self._is_current(member))
 
-    def _ask(self, member: Member) -> Deferred[None]:
-        reply = self._peers.ask(member.id, CAPABILITIES, b"", ANSWER_SECONDS)
+    def _ask(self, member: int) -> Deferred[None]:
+        reply = self._peers.ask(member, CAPABILITIES, b"", ANSWER_SECONDS)
         names = reply.addCallbacks(lambda words: frozenset(words.decode().split()), _rejected)
-        return names.addCallback(self._record, member.id)
+        return names.addCallback(self._record, member)
 
     def _record(self, names: frozenset[str] | None, member: int) -> None:
         if names is None:
             return
         self._asked_on[member] = self._peers.active_since(member)
-        if names == self._known.get(member):
-            return
-        self._known[member] = names
+        if ETCD in names:
+            names = _OF_ETCD
+        if names != self._known.get(member):
+            self._known[member] = names
+            self._save_known()
+        for notify in self.on_reply:
+            notify(member)
+
+    def _save_known(self) -> None:
         lines = [
             " ".join([f"{number:x}", *sorted(known)]) + "\n"
             for number, known in self._known.items()

@@ -21,6 +21,7 @@ from twistedetcd.raft.types import NOBODY, ConfState
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
 from twistedetcd.server.coordination.capabilities import Capabilities, SavedReplies
+from twistedetcd.server.coordination.etcd_members import EtcdMembers
 from twistedetcd.server.coordination.fast_failover import FastFailover
 from twistedetcd.server.coordination.membership import Membership
 from twistedetcd.server.coordination.peers import Peers
@@ -90,6 +91,7 @@ class Clustering:
         )
         self.capabilities = Capabilities(clock, cluster, identity.id, self.peers, options.saved_capabilities)
         cluster.on_published.append(self.capabilities.learn)
+        self.etcd_members = EtcdMembers(cluster, node, peers, self.capabilities)
         self._transfer = LeadershipTransfer(
             clock, cluster, identity.id, self.peers.staying_since, intake.wake
         )
@@ -103,7 +105,13 @@ class Clustering:
             options.downgrade_check_seconds,
         )
         self._agreement = ApplierNegotiation(
-            clock, cluster, identity.id, options.appliers, self.peers, intake.propose_as_leader
+            clock,
+            cluster,
+            identity.id,
+            options.appliers,
+            self.peers,
+            intake.propose_as_leader,
+            self.etcd_members.includes,
         )
         self._publishing = AttributePublisher(clock, identity, cluster, intake.propose_own)
         self._succession: FastFailover | None = None
@@ -224,6 +232,7 @@ class Clustering:
         self.learner = local_member is not None and local_member.is_learner
         self.peers.members_changed()
         self.capabilities.learn()
+        self.etcd_members.update()
         if self._cluster.is_removed(self._id) and self._leaving is None:
             # Stay up until the other members have learned that the removal is committed.
             self._leaving = self._clock.callLater(self._election_timeout_seconds, self._leave)

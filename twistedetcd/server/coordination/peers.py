@@ -87,6 +87,8 @@ class Peers:
     Attributes:
         answers: The peer RPC handlers, by kind.
         sent: Statistics of outgoing snapshots, by member id.
+        excluded: The members with which no raft messages are exchanged.
+        may_catch_up: Returns whether a snapshot, or an append of already applied entries, may be sent.
     """
 
     _log = Logger()
@@ -133,6 +135,8 @@ class Peers:
         self._is_leaving = False
         self._stopped = False
         self.answers: dict[str, Answer] = {}
+        self.excluded: set[int] = set()
+        self.may_catch_up: Callable[[Message], bool] = lambda message: True
 
     # Lifecycle.
 
@@ -211,7 +215,7 @@ class Peers:
         """
         known, removed = self._known, self._cluster.is_removed
         for message in messages:
-            if message.type is MessageType.SNAP or message.to not in known:
+            if message.type is MessageType.SNAP or message.to not in known or self._is_withheld(message):
                 break
         else:
             self._transport.send(messages)
@@ -219,14 +223,30 @@ class Peers:
         for message in messages:
             if message.type is MessageType.SNAP:
                 self._send_snapshot(message)
-        messages = [one for one in messages if one.type is not MessageType.SNAP and not removed(one.to)]
+        messages = [
+            one
+            for one in messages
+            if one.type is not MessageType.SNAP and not removed(one.to) and not self._is_withheld(one)
+        ]
         if messages:
             self._transport.send(messages)
+
+    def _is_withheld(self, message: Message) -> bool:
+        node = self._node
+        if (
+            message.entries
+            and message.type is MessageType.APP
+            and node
+            and message.index < node.applied_index
+        ):
+            return not self.may_catch_up(message)
+        return message.to in self.excluded
 
     def _send_snapshot(self, message: Message) -> None:
         until, _ = self._not_taken.get(message.to, (-inf, 0.0))
         too_soon = self._clock.seconds() < until
-        if message.to not in self._known or self._sending >= SNAPSHOTS_MAX or too_soon:
+        unwanted = message.to not in self._known or not self.may_catch_up(message)
+        if unwanted or self._sending >= SNAPSHOTS_MAX or too_soon:
             self._clock.callLater(0, self._report, message.to, False)
             return
         self._sending += 1
@@ -318,7 +338,7 @@ class Peers:
             self._hurry()
 
     def _step(self, message: Message) -> None:
-        if self._node is not None and not self._stopped:
+        if self._node is not None and not self._stopped and message.sender not in self.excluded:
             self._node.step(message)
             self._stepped = True
 

@@ -1,0 +1,189 @@
+"""Nothing that a twistedetcd member proposes or sends makes a Go etcd member crash or diverge."""
+
+import os
+import time
+from pathlib import Path
+from unittest import skipUnless
+
+import grpc
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.apply.test_etcd_entries import nested
+from tests.apply.test_etcd_hazards import delete, put, read, txn
+from tests.interop.clusters import QUICK
+from tests.interop.mixed_cluster import MixedMembers, etcd_program, etcd_series, eventually
+from tests.interop.proxy import Proxy
+from tests.interop.servers import Server, if_long, run, script, wait_until
+from twistedetcd.pb import rpc_pb2 as pb
+
+CRASHES_ETCD = txn(delete(b"a"), put(b"k", ignore_value=True))
+needs_recent_etcd = skipUnless(os.environ.get("ETCD"), "set ETCD to a recent patch release of etcd")
+
+
+class MixedCase(SynchronousTestCase):
+    def start(self, *names, flags=QUICK, **options):
+        self.members = members = MixedMembers(self.mktemp(), names, flags, **options)
+        self.addCleanup(members.clean_up)
+        members.start()
+        members.wait_for_version()
+        members.root(names[0], pb.PutRequest(key=b"k", value=b"first"))
+        return members
+
+    def assert_rejected(self, text, request):
+        self.assertIn(text, self.assertRaises(grpc.RpcError, self.members.root, "m1", request).details())
+
+
+class RequestTests(MixedCase):
+    def test_hazardous_requests(self):
+        """Under a leader of either kind, a request through our member has one effect on all members."""
+        members = self.start("m1", "go1")
+        for leader in members.live:
+            members.lead(leader)
+            for check in (self.ranges, self.open_ended_deletes, self.large_role, self.encodings):
+                check()
+                members.assert_identical()
+        status, output = members.preflight("go1")
+        self.assertEqual(0, status, output)
+        for line in (r"go1 \(\w+\): etcd 3", r"m1 \(\w+\): twistedetcd 0", r"Hash .* on \w+, \w+"):
+            self.assertRegex(output, line)
+
+    def ranges(self):
+        members = self.members
+        revision = members.root("m1", pb.PutRequest(key=b"k", value=b"old")).header.revision
+        members.root("go1", pb.CompactionRequest(revision=revision, physical=True))
+        self.assert_rejected("future revision", txn(put(b"k"), read(b"k", revision + 9)))
+        self.assert_rejected("compacted", txn(put(b"k"), read(b"k", revision - 1)))
+        self.assert_rejected("compacted", txn(put(b"k"), read(b"k", -5)))
+        response = members.root("m1", txn(put(b"k"), read(b"k", revision), failure=[read(b"k", 1)]))
+        self.assertEqual(b"old", response.responses[1].response_range.kvs[0].value)
+
+    def open_ended_deletes(self):
+        for options in ({}, {"ignore_value": True}, {"ignore_lease": True}):
+            self.assert_rejected("go1 runs Go etcd", txn(delete(b"a"), put(b"k", **options)))
+        revision = self.members.root("m1", txn(put(b"x"), delete(b"l"), put(b"k"))).header.revision
+        self.members.root("go1", pb.CompactionRequest(revision=revision, physical=True))
+        self.members.root("m1", pb.PutRequest(key=b"k"))
+
+    def large_role(self):
+        name = self.members.leader()
+        self.members.root("m1", pb.AuthRoleAddRequest(name=name))
+        permissions = [{"key": b"%d" % (number % 3), "range_end": b"z%d" % number} for number in range(13)]
+        *grants, last = [pb.AuthRoleGrantPermissionRequest(name=name, perm=one) for one in permissions]
+        for grant in grants:
+            self.members.root("m1", grant)
+        self.assert_rejected("more than 12 permissions", last)
+
+    def encodings(self):
+        def send(method, raw):
+            return self.members["m1"].channel.unary_unary(f"/etcdserverpb.{method}")(raw, timeout=10)
+
+        send("KV/Put", b"\n\x01k\x10\x01")  # the value has the wrong wire type
+        send("KV/Txn", b"\x12\x0d\x12\x06\n\x01k\x12\x01v\x12\x03\n\x01j")  # one operation has two puts
+        for method, raw in (("Auth/RoleAdd", b"\n\x01\xff"), ("KV/Txn", nested(60))):
+            self.assertIn("at most 49 levels", self.assertRaises(grpc.RpcError, send, method, raw).details())
+
+
+@if_long
+@needs_recent_etcd
+class MembershipTests(MixedCase):
+    def allow_etcd(self):
+        if etcd_series() == "3.5":
+            self.members.root("m1", pb.DowngradeRequest(action="ENABLE", version="3.5"))
+            for name in self.members.live:
+                wait_until(
+                    lambda name=name: '"etcdcluster":"3.5' in self.members.get(name, "/version"), "3.5"
+                )
+
+    def add_etcd(self):
+        self.allow_etcd()
+        server = self.members.add("go1", learner=True)
+        self.members.root("m1", pb.DowngradeRequest(action="CANCEL"))
+        return server
+
+    def test_join(self):
+        """A joining etcd gets a snapshot instead of an older entry, and the limits end with its removal."""
+        members = self.start("m1", "m2", program=[script("twistedetcd"), "--max-learners=2"])
+        server = self.add_etcd()
+        self.assert_rejected("key not found", CRASHES_ETCD)
+        server.start()
+        self.assert_rejected("Go etcd", CRASHES_ETCD)
+        second = pb.MemberAddRequest(peerURLs=[members.peer_url("m2")], isLearner=True)
+        self.assert_rejected("too many learner", second)
+        number = members.id("go1")
+        self.assertIn(f"member promote {number:x}", members.preflight("m1", f"--to={etcd_series()}")[1])
+        eventually(lambda: members.root("m1", pb.MemberPromoteRequest(ID=number)), "the promotion")
+        members.assert_identical()
+        members.lead("m1")
+        members.remove("go1")
+        self.assert_rejected("key not found", CRASHES_ETCD)
+
+    def test_swap(self):
+        """A member that returns as etcd does not get the entries that it missed as twistedetcd."""
+        members = self.start("m1", "m2", "m3")
+        self.allow_etcd()
+        members.lead("m1")
+        members.stop("m3")
+        self.assert_rejected("key not found", CRASHES_ETCD)
+        old = members["m3"]
+        run(script("twistedetcdutl"), "convert", "--to=etcd", f"--data-dir={old.data}")
+        members.servers["m3"] = Server(old.directory, [etcd_program(), *old._command[1:]], old.port)
+        members.start("m3")
+        self.assert_rejected("m3 runs Go etcd", CRASHES_ETCD)
+        members.assert_identical()
+
+    def start_with_applier(self, *names):
+        path = Path(__file__).parents[2] / "examples" / "parts"
+        program = ["env", f"PYTHONPATH={path}", script("twistedetcd"), "--applier=value-limit:bytes=100"]
+        return self.start(*names, program=program)
+
+    def test_etcd_before_applier(self):
+        """An applier plugin is not activated beside etcd."""
+        members = self.start_with_applier("m1", "go1")
+        members.lead("m1")
+        wait_until(lambda: "applier plugins remain" in members["m1"].log.read_text(), "the warning")
+        members.root("m1", pb.PutRequest(key=b"k", value=bytes(200)))
+        members.assert_identical()
+
+    def test_applier_before_etcd(self):
+        """etcd gets no data from a cluster that has an applier plugin."""
+        members = self.start_with_applier("m1")
+        self.assertIn("FAIL: etcd cannot run the applier", members.preflight("m1", "--to=3.6")[1])
+        server = self.add_etcd()
+        server.run()
+        wait_until(lambda: "not replicating to member" in members["m1"].log.read_text(), "the error")
+        time.sleep(2)
+        self.assertNotIn("sending database snapshot", members["m1"].log.read_text())
+        self.assert_rejected("in sync with leader", pb.MemberPromoteRequest(ID=members.id("go1")))
+        members.assert_running()
+
+    def test_fast_failover(self):
+        """A member that loses only its own connection to an etcd leader does not depose it."""
+        proxy = Proxy(lambda: {name: self.members[name].process.pid for name in self.members.live})
+        self.addCleanup(proxy.close)
+        members = self.start("m1", "go1", "go2", flags=(), proxied=proxy.before)
+        members.lead("go1")
+        term = members.status("go1").raftTerm
+        proxy.isolate("m1", "go1")
+        proxy.reset("m1")
+        wait_until(lambda: not members.status("m1").leader, "m1 to forget its leader")
+        time.sleep(3)
+        proxy.heal()
+        members.assert_identical()
+        self.assertEqual({term}, {members.status(name).raftTerm for name in members.live})
+
+    def test_preflight(self):
+        """The preflight check names what twistedetcd cannot take over from an etcd cluster."""
+        members = self.start("go1")
+        status, output = members.preflight("go1")
+        self.assertEqual(0, status, output)
+        self.assertIn("downgrade enable 3.6" if etcd_series() == "3.7" else "member add", output)
+        members.root("go1", pb.AuthRoleAddRequest(name="n" * 501))
+        members.add("m1", learner=True)
+        members.root("go1", pb.AlarmRequest(action="ACTIVATE", alarm="NOSPACE", memberID=1))
+        status, output = members.preflight("go1")
+        self.assertEqual(1, status, output)
+        for text in ("is too long", "has not started", "NOSPACE"):
+            self.assertIn(text, output)
+        if etcd_series() != "3.7":  # which rejects such names itself
+            members["go1"].channel.unary_unary("/etcdserverpb.Auth/RoleAdd")(b"\n\x02a\xff", timeout=10)
+            self.assertIn("valid UTF-8", members.preflight("go1")[1])
