@@ -310,7 +310,7 @@ def _version(program: str, *arguments: str, environment: Mapping[str, str] = ENV
 @cache
 def _found_etcd() -> str | None:
     named = os.environ.get("ETCD")
-    candidates = [named] if named else [_packaged("etcd"), shutil.which("etcd")]
+    candidates = [named, _packaged("etcd"), shutil.which("etcd")]
     for program in candidates:
         if program and _version(program, "--version").startswith(f"etcd Version: {REFERENCE_VERSION}"):
             return program

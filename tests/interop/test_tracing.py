@@ -104,4 +104,4 @@ class TracingTests(ProcessCase):
         """Without the packages the flag is refused, and the refusal says how to install them."""
         server = self.make(sys.executable, "-c", WITHOUT_OPENTELEMETRY)
         sentence = self.fails_to_start(server, "--enable-distributed-tracing=true")
-        self.assertIn("pip install 'twistedetcd[tracing]'", sentence)
+        self.assertIn("pip install '.[tracing]'", sentence)

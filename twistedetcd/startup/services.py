@@ -53,7 +53,7 @@ class TracingService(ThreadPoolService):
             from twistedetcd.api.interceptors.spans import Collector, SpanQueue
             from twistedetcd.api.interceptors.tracing import Tracing, tracer_of
         except ModuleNotFoundError as error:
-            what = "--enable-distributed-tracing needs OpenTelemetry: pip install 'twistedetcd[tracing]'"
+            what = "--enable-distributed-tracing needs OpenTelemetry: pip install '.[tracing]' in a checkout"
             raise MemberError(what) from error
         self._collector = Collector(config.distributed_tracing_address)
         self._spans = SpanQueue(self._collector.export, reactor, self.run)

@@ -9,15 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
-from typing import Any
 
 from grpc import RpcError, StatusCode, insecure_channel  # type: ignore[import-untyped]
 from opentelemetry.exporter.otlp.proto.common.trace_encoder import encode_spans
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2_grpc import TraceServiceStub
 from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor
-from twisted.internet.defer import CancelledError, Deferred, TimeoutError
+from twisted.internet.defer import CancelledError, Deferred, DeferredLock, TimeoutError
 from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -69,9 +67,14 @@ class SpanQueue(SpanProcessor):
         self._run_in_thread = run_in_thread
         self._waiting: list[ReadableSpan] = []
         self._warned_at = -inf
-        self._sending = LoopingCall(self._send)
-        self._sending.clock = clock
-        self._ended: Deferred[Any] = self._sending.start(SEND_SECONDS, now=False)
+        # Not a LoopingCall, whose constructor installs the global reactor.
+        self._timer = clock.callLater(SEND_SECONDS, self._tick)
+        self._export_lock = DeferredLock()
+
+    def _tick(self) -> None:
+        self._timer = self._clock.callLater(SEND_SECONDS, self._tick)
+        if not self._export_lock.locked:
+            self._send()
 
     def on_end(self, span: ReadableSpan) -> None:
         """Queue a finished span, or drop it if the queue is full."""
@@ -82,18 +85,17 @@ class SpanQueue(SpanProcessor):
 
     def finish(self) -> Deferred[None]:
         """Flush the queue and stop, within `LAST_SECONDS_MAX`."""
-        self._sending.stop()
-        self._ended.addCallback(lambda _: self._send())
-        return self._ended.addTimeout(LAST_SECONDS_MAX, self._clock).addErrback(self._give_up)
+        self._timer.cancel()
+        return self._send().addTimeout(LAST_SECONDS_MAX, self._clock).addErrback(self._give_up)
 
     def close(self) -> None:
         """Discard the queued spans and stop exporting."""
         self._waiting.clear()
-        if self._sending.running:
-            self._sending.stop()
+        if self._timer.active():
+            self._timer.cancel()
 
     def _send(self) -> Deferred[None]:
-        return Deferred.fromCoroutine(self._send_all())
+        return self._export_lock.run(self._send_all)
 
     async def _send_all(self) -> None:
         """Export the queued spans, keeping them if the collector is unreachable."""
