@@ -251,6 +251,16 @@ class ChoiceTests(AutoCase):
         """The protocol also follows a peer that cannot dial this member."""
         self.swap(dials_back=False)
 
+    def test_no_entries_before_identification(self):
+        """A peer that replies with HTTP gets no entries until its implementation is known."""
+        reads = self.serve(_NotFound.reply)
+        self.transport.add_peer(THEIRS, URLS)
+        for _ in range(20):
+            self.clock.advance(0.05)
+            self.transport.send([Message(MessageType.APP, THEIRS, OURS, 3, entries=(Entry(3, 1, b"x"),))])
+        self.assertIn(b"GET /raft/stream", b"".join(reads))
+        self.assertNotIn(b"POST /raft", b"".join(reads))
+
     def test_unrelated_server(self):
         """An HTTP server that speaks neither protocol is retried with a delay, and logged once."""
         reads = self.serve(_NotFound.reply)

@@ -25,7 +25,7 @@ from twistedetcd.peers.port import Network
 from twistedetcd.peers.rafthttp.headers import Advertised
 from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
 from twistedetcd.protocols.yielding import GiveWay, keep_on
-from twistedetcd.raft.types import Message
+from twistedetcd.raft.types import Message, MessageType
 
 
 class AutoTransport(PeerTransport):
@@ -128,7 +128,11 @@ class AutoTransport(PeerTransport):
 
     def send(self, messages: Sequence[Message]) -> None:
         if others := self._rafthttp.peers:
-            self._rafthttp.send(messages)
+            # The server chooses entries by the peer's implementation, which may just have changed.
+            unidentified = {member for member, peer in others.items() if peer.is_etcd is None}
+            self._rafthttp.send(
+                [one for one in messages if one.to not in unidentified or one.type is not MessageType.APP]
+            )
             messages = [message for message in messages if message.to not in others]
         super().send(messages)
 
