@@ -121,7 +121,8 @@ class MixedMembers(Members):
         def state(name):
             revision = self.root(name, pb.AuthStatusRequest()).authRevision  # also catches up
             hashed = self.root(name, pb.HashKVRequest())
-            names = self.root(name, pb.AuthRoleListRequest()).roles
+            # Only etcd 3.5 does not list the implicit permission of the root role.
+            names = set(self.root(name, pb.AuthRoleListRequest()).roles) - {"root"}
             roles = {role: list(self.root(name, pb.AuthRoleGetRequest(role=role)).perm) for role in names}
             leases = sorted(lease.ID for lease in self.root(name, pb.LeaseLeasesRequest()).leases)
             return hashed.header.revision, hashed.compact_revision, hashed.hash, revision, roles, leases

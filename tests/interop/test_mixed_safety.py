@@ -67,7 +67,9 @@ class RequestTests(MixedCase):
     def large_role(self):
         name = self.members.leader()
         self.members.root("m1", pb.AuthRoleAddRequest(name=name))
-        permissions = [{"key": b"%d" % (number % 3), "range_end": b"z%d" % number} for number in range(13)]
+        # The packaged etcd was built with an old Go, whose sort is not stable even for twelve elements.
+        keys = 3 if os.environ.get("ETCD") else 12
+        permissions = [{"key": b"%d" % (number % keys), "range_end": b"z%d" % number} for number in range(13)]
         *grants, last = [pb.AuthRoleGrantPermissionRequest(name=name, perm=one) for one in permissions]
         for grant in grants:
             self.members.root("m1", grant)

@@ -38,7 +38,7 @@ from twistedetcd.wal import opening
 from twistedetcd.wal.log import SegmentedWAL
 
 SECONDS = 25.0
-LOST = "or part of the log is lost"
+LOST = "the WAL is incomplete"
 """In the text of a problem: a member notices by itself that something durable is missing."""
 RAFT = "Raft configuration"
 """Likewise: raft's members are others than the cluster's."""
