@@ -665,6 +665,12 @@ class SnapshotBrokenOffError(EtcdError):
     message = "twistedetcd: the snapshot broke off, since the store could not be read"
 
 
+class UnknownTimeError(EtcdError):
+    """The member does not know which revision was current at the requested time.  Use a revision instead."""
+
+    code = Code.OUT_OF_RANGE
+
+
 class UnsupportedError(EtcdError):
     """This version does not implement the requested method of etcd's API."""
 

@@ -43,6 +43,7 @@ SERVED = {
     "/etcdserverpb.Maintenance/HashKV",
     "/etcdserverpb.Maintenance/Downgrade",
     *(path for path, known in METHODS.items() if known.service == "etcdserverpb.Auth"),
+    *(path for path, known in METHODS.items() if known.service == "twistedetcdpb.Inspect"),
     "/etcdserverpb.Maintenance/Defragment",
     "/etcdserverpb.Maintenance/Alarm",
     "/etcdserverpb.Maintenance/MoveLeader",

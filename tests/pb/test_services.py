@@ -21,7 +21,7 @@ class MethodsTests(SynchronousTestCase):
             return f"rpc {method.path} {request} -> {response}"
 
         facts = [fact for fact in TABLE.read_text().splitlines() if fact.startswith("rpc ")]
-        later = "rpc /etcdserverpb.KV/RangeStream"  # of etcd 3.7
+        later = ("rpc /etcdserverpb.KV/RangeStream", "rpc /twistedetcdpb.")  # etcd 3.7's, and our own
         known = sorted(map(line, METHODS.values()))
         self.assertEqual(facts, [one for one in known if not one.startswith(later)])
 

@@ -127,6 +127,7 @@ class ReadTests(MembersScene):
         self.run_for(5.0)
         self.heal()
         self.until(lambda: len({self.node(machine).raft.term for machine in self.cluster.machines}) == 1)
+        self.until(lambda: self.cluster.leader() is not None)
         self.written(b"new")
         self.until(lambda: self.node(away).applied_index == self.node(self.leader).applied_index)
 

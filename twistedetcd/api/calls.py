@@ -234,7 +234,7 @@ def serve(
         if isinstance(response, list):
             call.reply_in_parts(response)
         else:
-            reading = member.read_slowly(response, requests)
+            reading = member.read_slowly(response, requests, call)
             call.on_cancelled = partial(_give_up, reading, call.on_cancelled)
             answer(call, reading, call.reply_in_parts)
 

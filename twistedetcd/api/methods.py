@@ -8,6 +8,9 @@ from twisted.internet.defer import execute
 
 from twistedetcd.api.calls import not_for_learners, unsupported
 from twistedetcd.api.inprocess import LocalCalls
+from twistedetcd.api.inspect.cluster import ClusterInspectionAPI
+from twistedetcd.api.inspect.store import StoreInspectionAPI
+from twistedetcd.api.inspect.traffic import ClientTraffic
 from twistedetcd.api.interceptors.completion import isolated
 from twistedetcd.api.rpc.auth import AuthAPI
 from twistedetcd.api.rpc.cluster import ClusterAPI
@@ -38,6 +41,7 @@ def methods(
     identity: Identity | None = None,
     passwords: Passwords | None = None,
     links: Sequence[ICallLink] = (),
+    clients: ClientTraffic | None = None,
 ) -> dict[bytes, Method]:
     """
     Return the table that the gRPC protocol serves.
@@ -50,8 +54,10 @@ def methods(
         identity: Identifies callers; uses simple tokens by default.
         passwords: The password hasher; runs in the calling thread by default.
         links: ServerCall interceptors, outermost first.
+        clients: The traffic counters that the client ports update.
     """
     access = Access(member, identity or Identity(member.auth, SimpleTokens(member)))
+    clients = clients or ClientTraffic(access.identity)
     lease = LeaseAPI(member, access)
     local = LocalCalls(member, access, lease)
     options = watch_options or WatchOptions()
@@ -61,13 +67,17 @@ def methods(
             "RangeStream": RangeStreamAPI(member, access, options.fragment_bytes).method(),
         },
         "etcdserverpb.Lease": lease.methods(),
-        "etcdserverpb.Watch": WatchAPI(member, access, options).methods(),
+        "etcdserverpb.Watch": WatchAPI(member, access, options, clients.of).methods(),
         "etcdserverpb.Maintenance": Maintenance(member, access).methods(),
         "etcdserverpb.Cluster": ClusterAPI(member, access, changeable).methods(),
         "etcdserverpb.Auth": AuthAPI(member, access, passwords or Passwords(execute)).methods(),
         "v3lockpb.Lock": LockAPI(local).methods(),
         "v3electionpb.Election": ElectionAPI(local).methods(),
         "grpc.health.v1.Health": Health(member).methods(),
+        "twistedetcdpb.Inspect": {
+            **StoreInspectionAPI(member, access).methods(),
+            **ClusterInspectionAPI(member, clients).methods(),
+        },
     }
     table = {}
     for path, known in METHODS.items():

@@ -29,6 +29,7 @@ from twistedetcd.errors import (
 from twistedetcd.interfaces import IOverlay
 from twistedetcd.pb.auth_pb2 import Permission, Role, User
 from twistedetcd.schema import AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS
+from twistedetcd.util.intervals import Intervals
 
 ROOT = "root"
 """The name of the superuser role, and of the user that must exist before authentication is enabled."""
@@ -378,6 +379,14 @@ class AuthStore:
         """
         rights = self._current_permissions(caller)
         return iter(()) if rights.is_root else rights.of(access).gaps()
+
+    def open_to(self, caller: Caller | None, access: Access) -> Intervals:
+        """Return the keys to which a caller has the given access, or raise `EtcdError` as `check` does."""
+        if self.enabled and not (rights := self._current_permissions(caller or NOBODY)).is_root:
+            return rights.of(access)
+        everything = Intervals()
+        everything.add(b"", None)
+        return everything
 
     def _current_permissions(self, caller: Caller) -> KeyPermissions:
         if not caller.revision:

@@ -11,9 +11,9 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from zope.interface import implementer
 
-from twistedetcd.client.admin import AdminClient
 from twistedetcd.client.channel import connect as connect_channel
 from twistedetcd.client.election import Election
+from twistedetcd.client.inspection import InspectionClient
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.lock import Lock
 from twistedetcd.client.mirror import Mirror, Replica
@@ -50,7 +50,7 @@ Resource = TypeVar("Resource", bound=Lease | WatchStream | Replica)
 
 
 @implementer(IEtcdClient)
-class EtcdClient(AdminClient):
+class EtcdClient(InspectionClient):
     """
     A client for one etcd cluster.  Keys and values may be ``str`` (UTF-8) or bytes; results are bytes.
 

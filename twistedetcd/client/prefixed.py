@@ -11,6 +11,7 @@ from zope.interface import implementer
 from twistedetcd.client.txn import EVERYTHING, prefix
 from twistedetcd.errors import ClientClosedError, EmptyKeyError
 from twistedetcd.interfaces import IChannel, IOpenCall
+from twistedetcd.pb.inspect_pb2 import UsageRequest, UsageResponse
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import (
     Compare,
@@ -38,7 +39,7 @@ class PrefixedChannel:
     """
     A channel that adds a prefix to the keys in requests and strips it from the keys in responses.
 
-    This applies to KV requests, transactions, watches and the keys of leases.  Other RPCs pass unchanged.
+    This applies to KV requests, transactions, watches, usage and lease keys.  Other RPCs pass unchanged.
 
     Args:
         channel: The wrapped channel, which stays open when this one is closed.
@@ -102,6 +103,8 @@ class PrefixedChannel:
         elif isinstance(message, WatchRequest):
             if message.HasField("create_request"):
                 self._add(message.create_request)
+        elif isinstance(message, UsageRequest):
+            message.prefix = self._start + message.prefix
         elif isinstance(message, _WITH_KEYS):
             if not message.key:
                 raise EmptyKeyError
@@ -115,6 +118,9 @@ class PrefixedChannel:
         length = len(self._start)
         for record in _records(response):
             record.key = record.key[length:]
+        if isinstance(response, UsageResponse):
+            for row in (*response.rows, response.total):
+                row.prefix = row.prefix[length:]
         if isinstance(response, LeaseTimeToLiveResponse):
             inside = [key[length:] for key in response.keys if key.startswith(self._start)]
             del response.keys[:]

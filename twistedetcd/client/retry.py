@@ -64,6 +64,12 @@ READS = frozenset(
         "/etcdserverpb.Auth/RoleList",
         "/v3electionpb.Election/Leader",
         "/grpc.health.v1.Health/Check",
+        "/twistedetcdpb.Inspect/Browse",
+        "/twistedetcdpb.Inspect/Changes",
+        "/twistedetcdpb.Inspect/Usage",
+        "/twistedetcdpb.Inspect/Times",
+        "/twistedetcdpb.Inspect/Top",
+        "/twistedetcdpb.Inspect/Overview",
     }
 )
 """Read-only RPC methods, which are always safe to retry."""

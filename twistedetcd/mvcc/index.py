@@ -12,6 +12,7 @@ paginated list does not recount its range for each page.
 from __future__ import annotations
 
 import sys
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import islice, takewhile
@@ -305,6 +306,16 @@ class Index:
         live = islice(self._live.keys(key, last, False, last is not None), limit)
         past = islice(self._past.keys(key, last, False, last is not None), limit)
         return sorted({*live, *past})[:limit]
+
+    def versions(self, key: bytes, before: bytes, limit: int) -> list[bytes]:
+        """Return up to ``limit`` of a key's record keys below ``before``, newest first, with tombstones."""
+        entry, slots = self._live.get(key), self._past.get(key)
+        found = [entry[_KEY]] if entry is not None and entry[_KEY] < before else []
+        if slots is not None:
+            offsets = range(0, len(slots), _SLOT)
+            end = bisect_left(offsets, before, key=lambda at: bytes(slots[at : at + _SLOT]))
+            found += reversed(_record_keys(slots[max(0, end - limit + len(found)) * _SLOT : end * _SLOT]))
+        return found
 
     # Compaction.
 

@@ -12,9 +12,11 @@ from twistedetcd.interfaces import IKV, IStoreObservatory, Work
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.hash import KeyValueHash, hash_records
 from twistedetcd.mvcc.index import Index
+from twistedetcd.mvcc.inspection import Inspection
 from twistedetcd.mvcc.pending import Pending, PinnedRecords
 from twistedetcd.mvcc.txn import ReadTransaction, WriteTransaction
 from twistedetcd.schema import FINISHED_COMPACT, KEY, META, SCHEDULED_COMPACT
+from twistedetcd.util.intervals import Intervals
 from twistedetcd.util.varint import varint
 
 _record_key = revisions.record_key
@@ -152,6 +154,10 @@ class Store:
 
     def read(self) -> ReadTransaction:
         return ReadTransaction(self, self._index, self._pending)
+
+    def inspect(self, readable: Intervals) -> Inspection:
+        """Return an `Inspection` of the given keys."""
+        return Inspection(self, self._index, self._pending, readable)
 
     @property
     def reading(self) -> int:

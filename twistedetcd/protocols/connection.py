@@ -176,12 +176,14 @@ class GRPCProtocol(Protocol):
             self._waiting_bytes += length
             self.grpc.held_bytes += length
             self._counters.sent_bytes += length
+            self.grpc.traffic.sent_bytes += length
             if self._waiting_bytes > QUEUED_BYTES_MAX:
                 self._pause_reading()
                 self.grpc.hold()
         elif out:
             data = b"".join(out)
             self._counters.sent_bytes += len(data)
+            self.grpc.traffic.sent_bytes += len(data)
             sent = self._write(data)
             if not self._reading:
                 self._resume_reading()

@@ -140,7 +140,7 @@ class ApplyLoop:
         applier = self._applier
         times = self.times
         since, kind, count = times.now(), "", 0  # the current run of entries of one kind
-        in_time, late = self._late.since(since), list[tuple[float, Any]]()
+        in_time, late = self._late.since(since), list[tuple[float, Any, object]]()
         for entry in entries:
             data = entry.data
             if entry.type or not data:
@@ -160,7 +160,7 @@ class ApplyLoop:
                 if proposed != data:  # the log decides, not a request that merely has the same id
                     request = _decoded(entry)
             if until < in_time:
-                late.append((until, request.message))
+                late.append((until, request.message, waiter))
             if request.kind != kind:
                 if count:
                     since = times.add(kind, since, count)
@@ -226,7 +226,9 @@ class ApplyLoop:
     def _slowly_applied(self, response: bytes) -> None:
         assert self._slow is not None
         slow = self._slow
-        self.times.add(slow.kind, slow.since, 1, request=_decoded(slow.entry).message)
+        request = _decoded(slow.entry).message
+        self.times.add(slow.kind, slow.since, 1, request=request)
+        self._late.report(self.times.now(), [(slow.until, request, slow.waiter)])
         self.index, self.term = slow.entry.index, slow.entry.term
         if slow.waiter is not None:
             self._deliver(slow.waiter.reply, response)

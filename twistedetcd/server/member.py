@@ -30,6 +30,7 @@ from twistedetcd.server.corruption import CorruptionChecker
 from twistedetcd.server.leases import Leases
 from twistedetcd.server.readiness import Readiness
 from twistedetcd.server.request_latency import SlowRequestLog
+from twistedetcd.server.revision_times import RevisionSampler
 from twistedetcd.server.slices import CompactionQueue, Hashes, Slices
 from twistedetcd.server.storage.committer import Committer
 from twistedetcd.server.storage.defragmentation import Defragmentation
@@ -102,6 +103,7 @@ class Controllers(NamedTuple):
     corruption: CorruptionChecker
     streams: Streams
     watching: WatchDriver
+    sampler: RevisionSampler
     periodic: Sequence[Periodic]
     failed: Callable[[Failure], None]
     """Called once if the member stops by itself after it began to serve clients."""
@@ -142,6 +144,7 @@ class EtcdServer:
         self.late = consensus.late
         self.leases, self.alarm_controller = controllers.leases, controllers.alarm_controller
         self.corruption, self.streams = controllers.corruption, controllers.streams
+        self.revision_times = controllers.sampler.times
         self._controllers = controllers
         # Bound methods instead of wrappers, because every request passes through one of them.
         self.propose, self.read = self.intake.propose, self.intake.read
@@ -183,7 +186,9 @@ class EtcdServer:
         if self.intake.closed is None:
             for task in self._controllers.periodic:
                 task.start()
-        return self._readiness.wait().addCallback(lambda _: self.clustering.ready())
+        # The first write has a time only if a sample precedes it.
+        ready = self._readiness.wait().addCallback(lambda _: self._controllers.sampler.sample())
+        return ready.addCallback(lambda _: self.clustering.ready())
 
     def stop(self) -> Deferred[None]:
         """
@@ -273,13 +278,16 @@ class EtcdServer:
         if not self.streams.has_leader():
             raise NoLeaderError
 
-    def read_slowly(self, work: Work[T], requests: Iterable[Message] = ()) -> Deferred[T]:
+    def read_slowly(
+        self, work: Work[T], requests: Iterable[Message] = (), call: object = None
+    ) -> Deferred[T]:
         """
         Continue a read that takes more than one reactor turn.
 
         Args:
             work: The rest of the read.
             requests: Logged if the read is slow.
+            call: Its client's address is logged too.
 
         Raises:
             StoppedError: The member is stopping.
@@ -288,7 +296,7 @@ class EtcdServer:
         since = self.clock.seconds()
 
         def finished(result: T | Failure) -> T | Failure:
-            self.apply_loop.times.read(since, requests)
+            self.apply_loop.times.read(since, requests, call)
             return result
 
         return self._slow_reads.run(work).addBoth(finished)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any
@@ -10,7 +11,7 @@ from google.protobuf.message import Message
 from twisted.logger import Logger
 
 from twistedetcd.apply.txn import Asked, messages
-from twistedetcd.util.log_events import log_event, seconds
+from twistedetcd.util.log_events import log_event, remote_of, seconds
 from twistedetcd.util.request_summary import in_short
 from twistedetcd.util.statistics import Histogram, quick_times
 
@@ -18,6 +19,8 @@ SLOW_SECONDS = 0.1
 """The default of ``--warning-apply-duration``."""
 LATE_SECONDS = 0.3
 """The default of ``--warning-unary-request-duration``."""
+REMOTES_MAX = 10
+"""Client addresses logged for a batch of slow requests, those with the most requests first."""
 
 
 class ApplyTimes:
@@ -59,17 +62,17 @@ class ApplyTimes:
             self._log.failure("failed to record apply latency")
         return now
 
-    def read(self, since: float, requests: Iterable[Message]) -> None:
+    def read(self, since: float, requests: Iterable[Message], call: object = None) -> None:
         """Count and log a multi-turn read that began at ``since``, if it was slow."""
         took = self.now() - since
         try:
             if took > self.slow_seconds:
                 self.slow += 1
-                self._report("read-only", took, requests)
+                self._report("read-only", took, requests, call)
         except Exception:  # metrics and logging must not stop the apply loop
             self._log.failure("failed to log a slow read")
 
-    def _report(self, kind: str, took: float, requests: Iterable[Message]) -> None:
+    def _report(self, kind: str, took: float, requests: Iterable[Message], call: object = None) -> None:
         log_event(
             self._log.warn,
             "apply request took too long",
@@ -77,6 +80,7 @@ class ApplyTimes:
             expected_duration=seconds(self.slow_seconds),
             prefix=kind,
             request=in_short(requests),
+            **{"remote": remote} if (remote := remote_of(call)) else {},
         )
 
     def _histogram(self, kind: str, succeeded: bool) -> Histogram:
@@ -107,19 +111,23 @@ class SlowRequestLog:
         """Return the cutoff: a request completed now is slow if its deadline is earlier."""
         return now + self._timeout_seconds - self.late_seconds
 
-    def report(self, now: float, requests: Iterable[tuple[float, Any]]) -> None:
-        """Log the slow client requests among ``(deadline, request)`` pairs that complete at ``now``."""
+    def report(self, now: float, requests: Iterable[tuple[float, Any, object]]) -> None:
+        """Log the slow client requests among ``(deadline, request, call)`` that complete at ``now``."""
         since = self.since(now)
         late = [one for one in requests if one[0] < since and isinstance(one[1], Asked)]
         try:
             if late:
+                remotes = Counter(filter(None, (remote_of(call) for _, _, call in late)))
                 log_event(
                     self._log.warn,
                     "request stats",
-                    time_spent=seconds(now + self._timeout_seconds - min(until for until, _ in late)),
+                    time_spent=seconds(now + self._timeout_seconds - min(until for until, _, _ in late)),
                     expected_duration=seconds(self.late_seconds),
+                    remote=",".join(remote for remote, _ in remotes.most_common(REMOTES_MAX)),
                     request_count=len(late),
-                    request_content=in_short(chain.from_iterable(messages(request) for _, request in late)),
+                    request_content=in_short(
+                        chain.from_iterable(messages(request) for _, request, _ in late)
+                    ),
                 )
         except Exception:  # metrics and logging must not stop the apply loop
             self._log.failure("failed to log slow requests")

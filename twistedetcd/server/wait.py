@@ -45,3 +45,4 @@ class Callback:
     def __init__(self, waiter: Waiter, on_reply: Callable[[bytes], None]) -> None:
         self.reply = on_reply
         self.fail = waiter.fail
+        self.connection = getattr(waiter, "connection", None)  # for the slow request log

@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from twistedetcd.api.inspect.traffic import ClientTraffic
 from twistedetcd.api.interceptors.audit import Audit, JSONLines, in_debug_log
 from twistedetcd.api.interceptors.rate_limit import UserLimits
 from twistedetcd.api.methods import methods
@@ -36,6 +37,7 @@ from twistedetcd.cluster.members import Cluster
 from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.config.retention import parse_retention
 from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
+from twistedetcd.files.journal import Journal
 from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.interfaces import (
     IWAL,
@@ -67,6 +69,7 @@ from twistedetcd.server.corruption import CorruptionChecker
 from twistedetcd.server.leases import LeaseContext, Leases
 from twistedetcd.server.member import Consensus, Controllers, EtcdServer, Periodic, State, Storage
 from twistedetcd.server.request_latency import ApplyTimes, SlowRequestLog
+from twistedetcd.server.revision_times import ENTRIES_MAX, RECORD, RevisionSampler, RevisionTimes
 from twistedetcd.server.slices import CompactionQueue, Hashes, Slices
 from twistedetcd.server.storage.autocompaction import AutoCompaction, Retention
 from twistedetcd.server.storage.committer import Committer
@@ -97,6 +100,7 @@ class Assembly:
     Attributes:
         turn: Schedules work for the end of a reactor turn.
         methods: The gRPC methods, by path.
+        clients: The traffic counters by client.
         has_links: Whether any call interceptor is installed.
 
     Raises:
@@ -129,6 +133,7 @@ class Assembly:
         identity = Identity(state.auth, tokens, config.client_cert_auth)
         links = self._call_links(identity)
         self.has_links = bool(links)
+        self.clients = ClientTraffic(identity)
         self.methods = self._methods(identity, links)
 
     def start(self) -> Deferred[None]:
@@ -344,6 +349,10 @@ class Assembly:
             config.quota_auto_disarm,
         )
         periodic: list[Periodic] = [Clocks(clock, self._host.wall, clustering.peers, clustering.others)]
+        sampler = RevisionSampler(
+            clock, self._revision_times(), consensus.node, clustering.peers, election_seconds
+        )
+        periodic.append(sampler)
         retention = Retention(*parse_retention(config.auto_compaction_mode, config.auto_compaction_retention))
         if any(retention):
             periodic.append(
@@ -357,6 +366,7 @@ class Assembly:
             corruption=self._corruption(storage.hashes, consensus, alarm_controller),
             streams=Streams(clock, lambda: bool(consensus.node.raft.lead), election_seconds),
             watching=WatchDriver(clock, state.watches, self._failed),
+            sampler=sampler,
             periodic=periodic,
             failed=self._host.failed,
         )
@@ -391,6 +401,7 @@ class Assembly:
             identity=identity,
             passwords=Passwords(host.run_in_hasher, config.bcrypt_cost, host.draw),
             links=links,
+            clients=self.clients,
         )
 
     def _saved_capabilities(self) -> SavedReplies:
@@ -399,6 +410,16 @@ class Assembly:
         return SavedReplies(
             read_file(host.files, path),
             lambda content: host.run_in_writer(lambda: replace_file(host.files, path, content)),
+        )
+
+    def _revision_times(self) -> RevisionTimes:
+        host, path = self._host, os.path.join(self._config.data_dir, "member", "revision-times")
+        journal = Journal(host.files, path, RECORD.size, ENTRIES_MAX)
+        return RevisionTimes(
+            host.wall,
+            lambda: self.disk.store.revision,
+            journal.read(),
+            lambda record: host.run_in_writer(lambda: journal.append(record)),
         )
 
     def _quota(self) -> Quota:

@@ -30,6 +30,7 @@ from twistedetcd.client.channel import NetworkChannel
 from twistedetcd.client.client import EtcdClient
 from twistedetcd.client.connection import Connection
 from twistedetcd.client.dialing import Dialer, Target
+from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.port import ClientPortFactory
 from twistedetcd.testing.clock import MachineClock
@@ -283,6 +284,7 @@ class _ClientListener(Factory):
                 life.assembly.turn,
                 life.assembly.methods,
                 terms=terms,
+                counters=CallCounters(traffic_of=life.assembly.clients.of),
                 keepalive=KeepalivePolicy(ping_min_seconds=ping_min_seconds),
             )
             life.clock.soon(self._port.doStart)

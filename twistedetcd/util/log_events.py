@@ -37,6 +37,12 @@ def place_of(address: Any) -> str:
     return place(address.host, address.port) if hasattr(address, "host") else "@"
 
 
+def remote_of(call: object) -> str:
+    """Return the address of a call's client, or an empty string for a request from within the process."""
+    peer = getattr(getattr(call, "connection", None), "peer", None)
+    return "" if peer is None else place_of(peer)
+
+
 def seconds(value: float) -> str:
     """Format a duration for logging, such as ``1.5s``."""
     return f"{value:.6g}s"

@@ -20,6 +20,7 @@ _FEW = 10
 _SHOWN = (
     "key",
     "range_end",
+    "prefix",
     "name",
     "user",
     "role",

@@ -108,6 +108,7 @@ class AuditTests(LinkCase):
                 "revision": 2,
                 "result": "OK",
                 "milliseconds": 0.0,
+                "remote": "",
             },
             self.last(),
         )
@@ -119,6 +120,20 @@ class AuditTests(LinkCase):
         self.assertEqual([{"key": "c"}, {"key": "a", "range_end": "b"}], self.last()["request"])
         self.assertNotIn("hidden", "".join(self.lines))
 
+    def test_transaction_outcome(self) -> None:
+        """A transaction's line lists only the operations that were executed, including nested ones."""
+        key = {"key": b"k"}
+        create = {"compare": [key], "success": [{"request_put": key}]}
+        nested = {"success": [{"request_txn": {**create, "failure": [{"request_delete_range": key}]}}]}
+        for request, succeeded, executed in (
+            (create, True, [{"op": "put", "key": "k"}]),
+            (create, False, []),
+            ({"success": [{"request_range": key}]}, True, [{"op": "range", "key": "k"}]),
+            (nested, True, [{"op": "delete_range", "key": "k", "deleted": 1}]),
+        ):
+            self.call(KV + "Txn", pb.TxnRequest(**request), pb.TxnResponse)
+            self.assertEqual((succeeded, executed), (self.last()["succeeded"], self.last()["executed"]))
+
     def test_in_debug_log(self) -> None:
         """The same may go to the member's log, where the level debug shows it."""
         self.link(Audit(in_debug_log, self.identity, lambda: 0.0, self.running.clock.seconds))
@@ -127,7 +142,7 @@ class AuditTests(LinkCase):
         [event] = [event for event in events if event["log_level"] is LogLevel.debug]
         self.assertEqual(
             'request stats user= method=/etcdserverpb.KV/Put request=[{"key": "k"}] revision=2 result=OK '
-            "milliseconds=0.0",
+            "milliseconds=0.0 remote=",
             formatEvent(event),
         )
 

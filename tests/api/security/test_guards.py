@@ -19,7 +19,17 @@ from twistedetcd.pb.services import METHODS
 KV = "/etcdserverpb.KV/"
 PUBLIC = {"/etcdserverpb.Auth/Authenticate", *(path for path in METHODS if path.startswith("/grpc.health"))}
 PROTECTED = sorted(set(METHODS) - PUBLIC)
-FOR_ANY_USER = {"Status", "MemberList", "Alarm", "LeaseGrant"}
+FOR_ANY_USER = {
+    "Status",
+    "MemberList",
+    "Alarm",
+    "LeaseGrant",
+    "Browse",
+    "Changes",
+    "Usage",
+    "Times",
+    "Overview",
+}
 REQUESTS = {
     **{name: {"key": b"k"} for name in ("Range", "RangeStream", "Put", "DeleteRange", "Unlock")},
     **{name: {"name": b"k"} for name in ("Lock", "Campaign", "Leader", "Observe")},

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
+from itertools import islice
 from typing import Any, Protocol
 
 from google.protobuf.message import DecodeError, Message
@@ -15,11 +16,11 @@ from twistedetcd.api.interceptors.completion import EndingCall, EndingReceiver, 
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import ICallLink
-from twistedetcd.pb.rpc_pb2 import RangeResponse
+from twistedetcd.pb.rpc_pb2 import RangeResponse, TxnRequest, TxnResponse
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc import Method, Receiver
 from twistedetcd.protocols.grpc.calls import ServerCall
-from twistedetcd.util.log_events import log_event
+from twistedetcd.util.log_events import log_event, remote_of
 from twistedetcd.util.request_summary import SUBJECTS_MAX, subjects
 
 _log = Logger()
@@ -52,7 +53,8 @@ class JSONLines:
 def in_debug_log(line: Mapping[str, Any]) -> None:
     """Write an audit record to the member's log at debug level."""
     details = {name: value for name, value in line.items() if name != "time"}
-    log_event(_log.debug, "request stats", **details | {"request": json.dumps(line["request"])})
+    lists = {name: json.dumps(value) for name, value in details.items() if isinstance(value, list)}
+    log_event(_log.debug, "request stats", **details | lists)
 
 
 @implementer(ICallLink)
@@ -78,20 +80,23 @@ class Audit:
     def around(self, path: str, served: Method) -> Method:
         """Wrap a gRPC method so that its calls are recorded in the audit log."""
         parse = METHODS[path].request.FromString
+        is_txn = METHODS[path].request is TxnRequest
 
-        def audited(call: ServerCall, about: list[Any]) -> Any:
+        def audited(call: ServerCall, about: list[Any], raw: bytes = b"") -> Any:
             user, began = self.user(call), self.now()
 
             def ended(code: Code, answer: bytes) -> None:
                 result = "OK" if code is Code.OK else code.name
-                self.write(user, path, about, result, _revision(answer), self.now() - began)
+                details = _outcome(raw, answer) if is_txn and code is Code.OK else {}
+                details["remote"] = remote_of(call)
+                self.write(user, path, about, result, _revision(answer), self.now() - began, **details)
 
-            return EndingCall(call, ended)
+            return EndingCall(call, ended, whole=is_txn)
 
         def unary(call: ServerCall, raw: bytes) -> None:
             about: list[Any] = []
             notify(lambda: about.extend(_read(parse, raw)))
-            served.unary(audited(call, about), raw)  # type: ignore[misc]
+            served.unary(audited(call, about, raw), raw)  # type: ignore[misc]
 
         def stream(call: ServerCall) -> Receiver:
             about: list[Any] = []
@@ -113,7 +118,14 @@ class Audit:
             return ""  # the result records the invalid token
 
     def write(
-        self, user: str, path: str, about: Sequence[Any], result: str, revision: int, seconds: float
+        self,
+        user: str,
+        path: str,
+        about: Sequence[Any],
+        result: str,
+        revision: int,
+        seconds: float,
+        **details: Any,
     ) -> None:
         self._take(
             {
@@ -124,6 +136,7 @@ class Audit:
                 "revision": revision,
                 "result": result,
                 "milliseconds": round(seconds * 1000, 3),
+                **details,
             }
         )
 
@@ -134,6 +147,26 @@ def _read(parse: Callable[[bytes], Message], raw: bytes) -> list[Any]:
         return list(subjects([parse(raw)]))
     except DecodeError:
         return []
+
+
+def _outcome(request: bytes, answer: bytes) -> dict[str, Any]:
+    """Describe which branch a transaction took and what it executed."""
+    response = TxnResponse.FromString(answer)
+    executed = _executed(TxnRequest.FromString(request), response)
+    return {"succeeded": response.succeeded, "executed": list(islice(executed, SUBJECTS_MAX))}
+
+
+def _executed(request: TxnRequest, response: TxnResponse) -> Iterator[dict[str, Any]]:
+    branch = request.success if response.succeeded else request.failure
+    for operation, result in zip(branch, response.responses, strict=False):
+        kind = operation.WhichOneof("request")
+        if kind == "request_txn":
+            yield from _executed(operation.request_txn, result.response_txn)
+        elif kind is not None:
+            summary = {"op": kind.removeprefix("request_"), **next(subjects([operation]), {})}
+            if kind == "request_delete_range":
+                summary["deleted"] = result.response_delete_range.deleted
+            yield summary
 
 
 def _revision(message: bytes) -> int:

@@ -64,10 +64,12 @@ class EndingCall(_CallProxy):
     Args:
         call: The call.
         ended: See `Ended`.  If it raises, the exception is logged and the response is still sent.
+        whole: Whether ``ended`` needs all of a response that is sent in parts.
     """
 
-    def __init__(self, call: ServerCall, ended: Ended) -> None:
+    def __init__(self, call: ServerCall, ended: Ended, whole: bool = False) -> None:
         super().__init__(call)
+        self._whole = whole
         self._ended: Ended | None = ended
 
     def end(self, code: Code, answer: bytes = b"") -> None:
@@ -81,7 +83,7 @@ class EndingCall(_CallProxy):
         self._call.reply(message)
 
     def reply_in_parts(self, parts: Sequence[bytes]) -> None:
-        self.end(Code.OK, parts[0])
+        self.end(Code.OK, b"".join(parts) if self._whole else parts[0])
         self._call.reply_in_parts(parts)
 
     def finish(self, *trailers: Any) -> None:

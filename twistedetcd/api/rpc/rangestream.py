@@ -83,7 +83,7 @@ class RangeStreamAPI:
 
     async def _read(self, call: LongRunningCall, caller: Caller | None, request: Any, work: Work[Any]) -> Any:
         """Read in slices, then check that the caller still has permission to see the result."""
-        result = await self._member.read_slowly(work, [request])
+        result = await self._member.read_slowly(work, [request], call.call)
         access = self._access
         if access.auth.enabled:
             # The current revision is used, so that changes to other users do not end a long stream.

@@ -33,6 +33,7 @@ from twistedetcd.mvcc.events import Batch, Options
 from twistedetcd.pb.rpc_pb2 import WatchCreateRequest, WatchRequest
 from twistedetcd.protocols.grpc import Method, Receiver
 from twistedetcd.protocols.grpc.calls import ServerCall
+from twistedetcd.protocols.grpc.counting import UNATTRIBUTED, TrafficOf, unattributed
 from twistedetcd.server.member import EtcdServer
 
 QUEUE_BYTES_MAX = 256 * 1024
@@ -64,7 +65,10 @@ class WatchOptions(NamedTuple):
 class WatchAPI:
     """The Watch service."""
 
-    def __init__(self, member: EtcdServer, access: Access, options: WatchOptions) -> None:
+    def __init__(
+        self, member: EtcdServer, access: Access, options: WatchOptions, traffic_of: TrafficOf = unattributed
+    ) -> None:
+        self.traffic_of = traffic_of
         self.member = member
         self.access = access
         self.options = options
@@ -128,6 +132,7 @@ class WatchStream:
         self._store = api.member.store
         self._watches = api.member.watches
         self._call = call
+        self._traffic = UNATTRIBUTED
         self._by_id: dict[int, _Watched] = {}
         self._notified: dict[int, _Watched] = {}
         """The watches that asked for progress reports."""
@@ -219,6 +224,9 @@ class WatchStream:
         self._send(self._header() + watched.id + CREATED)
         if self._call.done:
             return
+        if not self._by_id:
+            self._traffic = self._api.traffic_of(self._call)
+        self._traffic.watches += 1
         self._by_id[watch_id] = watched
         self._current_at = 0
         if request.progress_notify:
@@ -249,6 +257,7 @@ class WatchStream:
     def _cancel(self, watch_id: int) -> None:
         watched = self._by_id.pop(watch_id, None)
         if watched is not None:
+            self._traffic.watches -= 1
             if watched is self._behind:
                 self._behind = None
             self._notified.pop(watch_id, None)
@@ -360,6 +369,7 @@ class WatchStream:
             self._timer.cancel()
             self._timer = None
         by_id, self._by_id = self._by_id, {}
+        self._traffic.watches -= len(by_id)
         self._notified = {}
         for watched in by_id.values():
             self._watches.cancel(watched.watch)

@@ -62,6 +62,7 @@ _SERVICES = {
     "v3lockpb.Lock": {Policy.PER_REQUEST: "Lock Unlock"},
     "v3electionpb.Election": {Policy.PER_REQUEST: "Campaign Proclaim Leader Observe Resign"},
     "grpc.health.v1.Health": {Policy.PUBLIC: "Check List Watch"},
+    "twistedetcdpb.Inspect": {Policy.USER: "Browse Changes Usage Times Overview", Policy.ROOT: "Top"},
 }
 
 POLICIES: Mapping[str, Policy] = MappingProxyType(

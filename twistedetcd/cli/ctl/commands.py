@@ -34,6 +34,11 @@ MODULES: Mapping[str, str] = {
     "completion": "completion",
     "downgrade": "maintenance",
     "help": "completion",
+    "history": "inspection",
+    "diff": "inspection",
+    "revert": "inspection",
+    "du": "inspection",
+    "top": "inspection",
 }
 """The module that defines each top-level command, so that only the invoked one is imported.
 

@@ -40,6 +40,10 @@ class Output:
         self._stream.write(text.encode("utf-8", "surrogateescape"))
         self._stream.flush()
 
+    def clear_screen(self) -> None:
+        """Clear the terminal with the next write."""
+        self._stream.write(b"\x1b[H\x1b[2J")
+
     def lines(self, lines: Iterable[str]) -> None:
         """Write newline-terminated lines in batches."""
         rest = iter(lines)

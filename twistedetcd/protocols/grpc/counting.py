@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from twistedetcd.errors import Code
 
 if TYPE_CHECKING:
-    from twistedetcd.protocols.grpc.calls import Call, Request
+    from twistedetcd.protocols.grpc.calls import Call, Request, ServerCall
 
 LABELS_MAX = 1000
 """Limit on label cardinality, which clients influence. Calls with further labels are not counted."""
@@ -45,6 +45,36 @@ UNCOUNTED = Calls()
 """For calls that are not counted: its numbers mean nothing."""
 
 
+class Traffic:
+    """
+    Counters for one client.
+
+    Attributes:
+        requests: Calls, plus the request messages of streams.
+        watches: Open subscriptions, which the application counts.
+        peer: The address that last sent something.
+        is_stale: Whether a connection must look up its counters again for its next call.
+    """
+
+    __slots__ = ("is_stale", "peer", "received_bytes", "requests", "sent_bytes", "watches")
+
+    def __init__(self, is_stale: bool = False) -> None:
+        self.requests = self.received_bytes = self.sent_bytes = self.watches = 0
+        self.peer: object = None
+        self.is_stale = is_stale
+
+
+TrafficOf = Callable[["ServerCall"], Traffic]
+"""Returns the counters of a call's client."""
+UNATTRIBUTED = Traffic(is_stale=True)
+"""For traffic whose client is not known: its numbers mean nothing."""
+
+
+def unattributed(call: ServerCall) -> Traffic:
+    """The `TrafficOf` of a server that does not count by client."""
+    return UNATTRIBUTED
+
+
 class CallCounters:
     """
     Call counters shared by all ports of a server.
@@ -52,6 +82,7 @@ class CallCounters:
     Args:
         label: Returns the label that a request is counted under, or ``None`` if it is not to be counted.
             Called once for each distinct header list of a connection.
+        traffic_of: Called when a call's metadata differs from the previous call's on its connection.
 
     Attributes:
         received_bytes: Bytes from clients, including framing.
@@ -59,7 +90,12 @@ class CallCounters:
         in_progress: Functions that return the calls in progress, one of each port.
     """
 
-    def __init__(self, label: Callable[[Request], Hashable] = lambda request: None) -> None:
+    def __init__(
+        self,
+        label: Callable[[Request], Hashable] = lambda request: None,
+        traffic_of: TrafficOf = unattributed,
+    ) -> None:
+        self.traffic_of = traffic_of
         self._label = label
         self._calls: dict[Hashable, Calls] = {}
         self.received_bytes = self.sent_bytes = 0

@@ -21,7 +21,7 @@ from twistedetcd.protocols.grpc.calls import (
     Request,
 )
 from twistedetcd.protocols.grpc.compression import MessageError, gunzip
-from twistedetcd.protocols.grpc.counting import CallCounters
+from twistedetcd.protocols.grpc.counting import UNATTRIBUTED, CallCounters, unattributed
 from twistedetcd.protocols.grpc.request_headers import TIMEOUT, Interpreter, interpret_timeout, refusal_of
 from twistedetcd.protocols.http2.framing import WAITING_BYTES_MAX, EventKind
 from twistedetcd.protocols.http2.keepalive import PingStrikes
@@ -77,6 +77,10 @@ class Connection:
         """The common name of the client certificate, if one was presented."""
         self.peer: Any = None
         """The client's ``IAddress``."""
+        self.traffic = UNATTRIBUTED
+        """The counters of the latest caller, to which the connection's bytes are attributed."""
+        self._traffic_of = unattributed if counters is None else counters.traffic_of
+        self._traffic_terms: Any = None
         interpreter = Interpreter(methods, terms, counters)
         self._failed = failed
         self.wake = wake
@@ -160,6 +164,9 @@ class Connection:
                 call.connection = self
                 request = call.request
                 request.calls.started += 1
+                if request.terms != self._traffic_terms or self.traffic.is_stale:
+                    self.traffic, self._traffic_terms = self._traffic_of(call), request.terms
+                self.traffic.requests += 1
                 varied = call.varied
                 if varied is not None and varied.__class__ is float:
                     call.deadline = now + varied
@@ -195,6 +202,8 @@ class Connection:
                 self._writable(call)
         if self.http2.out or self.http2.draining:  # a drained connection may have lost its last call
             self.touch()
+        self.traffic.received_bytes += len(data)
+        self.traffic.peer = self.peer
         self.in_progress += served
         return served
 
@@ -307,6 +316,7 @@ class Connection:
         ):
             # Fast path: the frame holds exactly one message.
             call.request.calls.received += 1
+            self.traffic.requests += 1
             call.receiver.message_received(data[5:])
             call.taken(len(data))
             return
@@ -317,6 +327,7 @@ class Connection:
         if call.receiver is not None:
             while not call.done and (message := self._next_message(call)) is not None:
                 call.request.calls.received += 1
+                self.traffic.requests += 1
                 call.receiver.message_received(message)
         elif len(call.partial) >= 5:
             self._refuse_too_large(call, int.from_bytes(call.partial[1:5], "big"))

@@ -53,6 +53,9 @@ class HeaderCache:
 class Connection(Protocol):
     """The HTTP/1.1 connection, as seen by a request served from the header cache."""
 
+    def getPeer(self) -> object:
+        """Return the client's address."""
+
     def answered(self, answer: bytes, rest: bytes) -> None:
         """Send a response; ``rest`` is the input that followed its request."""
 
@@ -88,6 +91,10 @@ class Repeated:
             self.received = True
             self.rest = rest[length:]
             self._repeat.serve(self, rest[:length])
+
+    def getClientAddress(self) -> object:
+        """Return the client's address."""
+        return self._connection.getPeer()
 
     def notifyFinish(self) -> Deferred[None]:
         """Return a Deferred that fails if the connection is lost before the response is sent."""

@@ -211,7 +211,7 @@ class Intake:
         # A batch may wait for a slow fsync, and requests that join it later need a later deadline.
         self._deadline = self._conditions.deadline()
         expired = self.proposals.expire(now, error_of)
-        late.report(now, [(proposal.deadline, proposal.request.message) for proposal in expired])
+        late.report(now, [(one.deadline, one.request.message, one.waiter) for one in expired])
         if self.proposals.queued:
             self.wake()  # there may be capacity by now
         self.reads.retry(now, TimeoutError())

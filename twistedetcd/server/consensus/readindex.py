@@ -98,7 +98,7 @@ class ReadIndex:
             self._put(now)
         self.failed += len(late)
         if late:
-            self._late.report(now, [(until, request) for _, _, request, until in late])
+            self._late.report(now, [(until, request, call) for _, call, request, until in late])
         _fail_reads(late, error)
 
     def _put(self, now: float) -> None:
@@ -133,7 +133,7 @@ class ReadIndex:
             reads = confirmed.popleft()[1]
             began = self._seconds()
             if reads and reads[0][3] < self._late.since(began):
-                self._late.report(began, [(until, request) for _, _, request, until in reads])
+                self._late.report(began, [(until, request, call) for _, call, request, until in reads])
             for done, (execute, call, request, _) in enumerate(reads):
                 try:
                     execute(call, request)

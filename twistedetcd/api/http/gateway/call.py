@@ -16,6 +16,7 @@ from twistedetcd.api.http.gateway.mapping import SLICE_BYTES, encode, encode_slo
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import Work
 from twistedetcd.protocols.grpc.calls import UNREAD, Request
+from twistedetcd.protocols.grpc.counting import UNATTRIBUTED
 from twistedetcd.protocols.http2.hpack import Header
 
 STATUSES = {
@@ -58,6 +59,7 @@ class JSONCall(AdaptedCall):
     """
 
     queue: Waiting | None = None
+    traffic = UNATTRIBUTED
     _timeout: IDelayedCall | None = None
 
     def __init__(
@@ -164,6 +166,7 @@ class JSONCall(AdaptedCall):
         if not self.done:
             self._web.setHeader(b"Content-Length", b"%d" % len(body))
             self._begin(status)
+            self.traffic.sent_bytes += len(body)
             self._web.write(body)
             self._over()
 
@@ -180,6 +183,7 @@ class JSONCall(AdaptedCall):
 
     def _write(self, line: bytes) -> int:
         self._begin(200)
+        self.traffic.sent_bytes += len(line)
         self._web.write(line)
         if self.queue is None:
             return 0

@@ -110,6 +110,8 @@ class Incoming:
         return self._ended or self._call.done
 
     def _take(self, document: bytes) -> None:
+        self._call.traffic.requests += 1
+        self._call.traffic.received_bytes += len(document)
         request = self._kind()
         try:
             decode(next(documents(document)), request)

@@ -8,6 +8,7 @@ from typing import Any
 from twisted.web.http_headers import Headers
 from twisted.web.server import NOT_DONE_YET
 
+from twistedetcd.api.calls import Origin
 from twistedetcd.api.http.gateway.call import JSONCall, described
 from twistedetcd.api.http.gateway.incoming import Incoming
 from twistedetcd.api.http.gateway.mapping import text_of
@@ -16,6 +17,7 @@ from twistedetcd.api.http.page import Page, error
 from twistedetcd.errors import Code
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.calls import Method
+from twistedetcd.protocols.grpc.counting import TrafficOf, unattributed
 from twistedetcd.protocols.grpc.metadata import text, timeout_seconds
 from twistedetcd.protocols.grpc.request_headers import TIMEOUT
 from twistedetcd.protocols.http1.websocket import HandshakeError, WebSocket, asks_for_websocket
@@ -45,9 +47,11 @@ class Gateway(Page):
         methods: Mapping[bytes, Method],
         message_bytes_max: int,
         certificates: bool = False,
+        traffic_of: TrafficOf = unattributed,
     ) -> None:
         super().__init__(member)
         self._served = methods
+        self._traffic_of = traffic_of
         self._message_bytes_max = message_bytes_max
         self._certificates = certificates
         self.body_bytes_max = 2 * message_bytes_max
@@ -66,14 +70,14 @@ class Gateway(Page):
             return b""
         if not asks_for_websocket(request):
             self._remember(request)
-            return self._answer(request)
+            return self._answer(request, request.getClientAddress())
         try:
             socket = WebSocket(request, (_BEARER,))
         except HandshakeError:
             request.setHeader(b"Sec-Websocket-Version", b"13")
             return error(request, 400, b"Bad Request\n")
         _authorize(socket.requestHeaders, request)
-        body = self._answer(socket)
+        body = self._answer(socket, request.getClientAddress())
         if isinstance(body, bytes):
             socket.write(body)
             socket.finish()
@@ -84,7 +88,11 @@ class Gateway(Page):
         found = _route(path)
         return found is not None and METHODS[found].client_streaming
 
-    def _answer(self, request: Any) -> bytes | int:
+    def _identify(self, call: JSONCall, peer: object) -> None:
+        call.connection = Origin(None, peer)
+        call.traffic = self._traffic_of(call)
+
+    def _answer(self, request: Any, peer: object) -> bytes | int:
         found = _route(request.path)
         if found is None:
             return _refused(request, 404, Code.NOT_FOUND, "Not Found")
@@ -102,6 +110,7 @@ class Gateway(Page):
             known.server_streaming,
             self._member.read_slowly,
         )
+        self._identify(call, peer)
         if seconds:  # as in etcd's gateway, zero means no timeout
             call.set_timeout(self._member.clock, seconds)
         incoming = Incoming(
@@ -122,6 +131,7 @@ class Gateway(Page):
 
         def serve(web: Any, body: bytes) -> None:
             call = JSONCall(web, asked, known.response, False, self._member.read_slowly)
+            self._identify(call, web.getClientAddress())
             incoming = Incoming(
                 call, served, known.request, False, self._message_bytes_max, self.body_bytes_max
             )

@@ -57,6 +57,12 @@ _PATHS = """
     election/leader                 v3electionpb.Election/Leader
     election/observe                v3electionpb.Election/Observe
     election/resign                 v3electionpb.Election/Resign
+    inspect/browse                  twistedetcdpb.Inspect/Browse
+    inspect/changes                 twistedetcdpb.Inspect/Changes
+    inspect/usage                   twistedetcdpb.Inspect/Usage
+    inspect/times                   twistedetcdpb.Inspect/Times
+    inspect/top                     twistedetcdpb.Inspect/Top
+    inspect/overview                twistedetcdpb.Inspect/Overview
 """
 
 ROUTES: Mapping[str, str] = MappingProxyType(

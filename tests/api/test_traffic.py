@@ -1,0 +1,31 @@
+"""The traffic counters stay bounded."""
+
+from twisted.internet.address import IPv4Address
+
+from tests.api.calls import APICase, FakeCall
+from twistedetcd.api.inspect.traffic import CLIENTS_KEPT, ClientTraffic
+from twistedetcd.api.security.identity import Identity
+from twistedetcd.api.security.tokens import SimpleTokens
+
+
+class TrafficTests(APICase):
+    def test_many_clients(self):
+        """Among 10,000 clients, the busy and the watching ones keep their counters and the total is exact."""
+        clients = ClientTraffic(Identity(self.member.auth, SimpleTokens(self.member)))
+
+        def request(host):
+            call = FakeCall()
+            call.connection.peer = IPv4Address("TCP", host, 1)
+            traffic = clients.of(call)
+            traffic.requests += 1
+            return traffic
+
+        idle, watching = request("idle"), request("watching")
+        watching.watches = 1
+        for number in range(10_000):
+            request(str(number))
+            request("busy")
+        self.assertLessEqual(len(clients.sample()), 2 * CLIENTS_KEPT + 1)
+        self.assertEqual((True, False, 20_002), (idle.is_stale, watching.is_stale, clients.requests))
+        busiest = clients.report({}, 1)[0]
+        self.assertEqual(("busy", 10_000), (busiest.address, busiest.requests))

@@ -1,0 +1,224 @@
+"""History, times, revert, usage and top, through the client of a simulated cluster."""
+
+from datetime import timedelta
+from random import Random
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twistedetcd.client.txn import prefix, put
+from twistedetcd.errors import CompactedError, PermissionDeniedError, UnknownTimeError
+from twistedetcd.mvcc import inspection
+from twistedetcd.pb.inspect_pb2 import BrowseRequest, ChangesRequest
+from twistedetcd.testing.cluster import ClusterMixin
+
+INSPECT = "/twistedetcdpb.Inspect/"
+ALL = prefix("")
+
+
+class InspectionCase(ClusterMixin, SynchronousTestCase):
+    def setUp(self):
+        super().setUp()
+        self.client, self.wait = self.cluster.client(), self.cluster.result
+
+    def state(self, revision=0):
+        return {kv.key: kv.value for kv in self.wait(self.client.range(*ALL, revision)).kvs}
+
+    def write_randomly(self, count):
+        """Write and delete keys of several shapes, and return the last revision."""
+        random = Random(1)
+        for number in range(count):
+            key = bytes(random.choices(b"ab/\xff", k=random.randint(1, 4)))
+            deletes = random.random() < 0.15
+            self.wait(self.client.delete(*prefix(key)) if deletes else self.client.put(key, str(number)))
+        return self.wait(self.client.put("z", ""))
+
+    def restricted(self, *ranges):
+        """Enable authentication, and return a client that may read only the given ranges."""
+        for name in ("root", "ann"):
+            self.wait(self.client.add_user(name, "secret"))
+            self.wait(self.client.add_role(name))
+            self.wait(self.client.grant_role(name, name))
+        for keys in ranges:
+            self.wait(self.client.grant_permission("ann", "read", *keys))
+        self.wait(self.client.enable_auth())
+        self.client = self.cluster.client("root", "secret")
+        return self.cluster.client("ann", "secret")
+
+
+class QueryTests(InspectionCase):
+    """The queries agree with ranges and watches, across slices and pages, for a restricted user."""
+
+    flags = ("--bcrypt-cost=4",)
+
+    def setUp(self):
+        super().setUp()
+        self.patch(inspection, "SLICE_KEYS", 2)
+        self.last = self.write_randomly(150)
+        self.ann = self.restricted((b"/", b"a/b"), (b"b",), prefix(b"\xff"))
+        self.changes = [one for one in self.wait(self.client.history(*ALL)) if self.may_read(one.key)]
+
+    def may_read(self, key):
+        return b"/" <= key < b"a/b" or key == b"b" or key >= b"\xff"
+
+    def pages(self, method, request, cursor):
+        while True:
+            page = self.wait(self.ann.call(INSPECT + method, request))
+            yield from page.entries if method == "Browse" else page.changes
+            if not page.next:
+                return
+            setattr(request, cursor, page.next)
+
+    def test_browse(self):
+        """Walking the tree or searching finds exactly the readable keys of a revision."""
+
+        def walk(**fields):
+            for entry in self.pages("Browse", BrowseRequest(limit=2, **fields), "start"):
+                keys = list(walk(**fields | {"prefix": entry.key})) if entry.is_prefix else [entry.key]
+                self.assertEqual(entry.is_prefix * len(keys), entry.keys)
+                yield from keys
+
+        for revision in (0, 40, 90):
+            keys = list(filter(self.may_read, self.state(revision)))
+            self.assertEqual(keys, list(walk(revision=revision)))
+            self.assertEqual([key for key in keys if b"a" in key], list(walk(revision=revision, search=b"a")))
+
+    def test_changes(self):
+        """Changes lists the readable part of the history, newest first."""
+        for key, is_prefix in ((b"", True), (b"a", True), (b"b", False), (b"/", False), (b"z", False)):
+            found = self.pages("Changes", ChangesRequest(key=key, is_prefix=is_prefix, limit=3), "revision")
+            matching = [one for one in self.changes if key == (one.key[: len(key)] if is_prefix else one.key)]
+            self.assertEqual(
+                [(one.revision, one.value is None) for one in reversed(matching)],
+                [(one.revision, not one.puts) for one in found for _ in range(one.puts + one.deletes)],
+            )
+
+    def test_usage(self):
+        """Each row sums the readable records under it, and compaction removes the history bytes."""
+        live = {
+            kv.key: kv.ByteSize() for kv in self.wait(self.client.range(*ALL)).kvs if self.may_read(kv.key)
+        }
+        usage = self.wait(self.ann.usage(depth=2))
+        self.assertEqual((len(live), sum(live.values())), (usage.total.keys, usage.total.live_bytes))
+        for row in usage.rows:
+            if len(row.prefix) > 1 and row.prefix.endswith(b"/") and b"//" not in row.prefix:
+                self.assertEqual(sum(live[key] for key in live if key.startswith(row.prefix)), row.live_bytes)
+        everything = sum(
+            2 + len(one.key)
+            if one.value is None
+            else self.wait(self.ann.get(one.key, one.revision)).ByteSize()
+            for one in self.changes
+        )
+        self.assertEqual(everything, usage.total.live_bytes + usage.total.history_bytes)
+        few = self.wait(self.ann.usage(depth=2, limit=1))
+        self.assertEqual(
+            (usage.rows[:1], usage.total, len(usage.rows) - 1), (few.rows[:], few.total, few.omitted)
+        )
+        self.wait(self.client.compact(self.last))
+        self.cluster.advance(1)
+        self.assertEqual(0, self.wait(self.ann.usage()).total.history_bytes)
+        self.assertEqual(b"", self.wait(self.client.prefixed("z").usage()).total.prefix)
+        self.assertEqual(1, self.wait(self.client.prefixed("z").usage()).total.keys)
+
+
+class RevertTests(InspectionCase):
+    """Reverting, on a member whose transaction limit is below the default."""
+
+    flags = ("--max-txn-ops=20",)
+
+    def test_any_revision(self):
+        """A revert reproduces the state at any revision."""
+        for revision in range(self.write_randomly(150), 0, -13):
+            result = self.wait(self.client.revert(self.wait(self.client.plan_revert(*ALL, to=revision))))
+            self.assertEqual((self.state(revision), []), (self.state(), result.conflicts))
+
+    def test_conflicts_and_leases(self):
+        """Later writes and expired leases are skipped, also when resuming; live leases are attached again."""
+        leases = [self.wait(self.client.lease(60)) for _ in range(3)]
+        puts = [put(key, "old", lease.id) for key, lease in zip("abc", leases, strict=True)]
+        to = self.wait(self.client.txn([], [*puts, put("d", "old"), put("e", "old")])).header.revision
+        self.wait(self.client.delete(*ALL))
+        self.wait(self.client.put("e", "changed"))
+        self.wait(leases[0].revoke())
+        plan = self.wait(self.client.plan_revert(*ALL, to=to))
+        self.wait(leases[1].revoke())
+        self.wait(self.client.put("d", "new"))
+        self.wait(self.client.delete("e"))
+        for reverted in (1, 0):
+            result = self.wait(self.client.revert(plan))
+            self.assertEqual(
+                ([b"d", b"e"], [b"a", b"b"], reverted), (result.conflicts, result.expired, result.reverted)
+            )
+            plan = self.wait(self.client.plan_revert(*ALL, to=to, unchanged_since=plan.unchanged_since))
+        self.assertEqual({b"c": b"old", b"d": b"new"}, self.state())
+        self.assertEqual(leases[2].id, self.wait(self.client.get("c")).lease)
+
+    def test_compacted(self):
+        """A compacted target names the oldest revision, and history begins with the surviving value."""
+        for key in "aabbab":
+            self.wait(self.client.put(key, "v"))
+        self.wait(self.client.compact(5))
+        error = self.assertRaises(CompactedError, self.wait, self.client.plan_revert("a", to=2))
+        self.assertIn("oldest available revision is 5", str(error))
+        self.assertEqual([3, 6], [one.revision for one in self.wait(self.client.history("a"))])
+
+
+class ClusterTests(InspectionCase):
+    """Times and client counters on three members."""
+
+    members = 3
+    flags = ("--bcrypt-cost=4",)
+
+    def put_slowly(self, value):
+        self.cluster.advance(10)
+        self.wait(self.client.get("k"))
+        revision = self.wait(self.client.put("k", value))
+        self.cluster.advance(10)
+        return revision
+
+    def test_times(self):
+        """Ages resolve to revisions, unless they are outside the index."""
+        revisions = [self.put_slowly(value) for value in "ab"]
+        first, second = self.wait(self.client.history("k"))
+        self.assertApproximates((second.time - first.time).total_seconds(), 20, 1)
+        diff = self.wait(self.client.diff("k", since=timedelta(seconds=20), to=timedelta(seconds=5)))
+        self.assertEqual(revisions, [diff.since, diff.to])
+        for age in (timedelta(hours=1), timedelta(hours=-1)):
+            self.assertRaises(UnknownTimeError, self.wait, self.client.diff("k", since=age))
+
+    def test_catch_up_invents_no_time(self):
+        """A leader or follower that was down, paused or cut off has no time for the writes that it missed."""
+        cluster = self.cluster
+        for fault in (cluster.crash, cluster.pause, lambda name: cluster.partition([name])):
+            for leads in (True, False):
+                victim = next(name for name in cluster.names if (name == cluster.leader) == leads)
+                other = cluster._machines[next(name for name in cluster.names if name != victim)]
+                fault(victim)
+                cluster.partition([victim], [*(set(cluster.names) - {victim}), "application"])
+                self.client = cluster.client(call_seconds=30)
+                missed = self.put_slowly("missed")
+                cluster.heal()
+                seen = self.put_slowly("seen")
+                times = cluster._machines[victim].life.assembly.member.revision_times
+                self.assertEqual((0, True), (times.time_of(missed), times.time_of(seen) > 0))
+                self.assertEqual(0, times.revision_at(times.now_ms() - 28_000))
+                self.assertTrue(other.life.assembly.member.revision_times.time_of(missed))
+
+    def test_top(self):
+        """Root sees each user's requests, bytes and open watches, and which members did not report."""
+        ann = self.restricted(ALL)
+        self.wait(self.client.put("k", "v" * 10_000))
+        self.assertRaises(PermissionDeniedError, self.wait, ann.top())
+        watch = ann.watch("k")
+        self.wait(watch.begun)
+        sampling = self.client.top()
+        self.cluster.advance(0.3)
+        reads = [ann.get("k") for _ in range(20)]
+        rows = [row for row in self.wait(sampling).clients if row.user == "ann"]
+        self.assertEqual(len(reads), sum(row.requests_per_second for row in rows))
+        self.assertApproximates(sum(row.sent_bytes for row in rows), 205_000, 5000)
+        self.assertEqual(1, sum(row.watches for row in rows))
+        watch.cancel()
+        self.cluster.crash("m3")
+        self.cluster.advance(5)
+        sample = self.wait(self.client.top())
+        self.assertEqual((0, ["m3"]), (sum(row.watches for row in sample.clients), sample.missing_members))

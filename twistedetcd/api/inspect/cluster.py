@@ -1,0 +1,117 @@
+"""The methods that describe all members.  They use peer RPCs, so one client endpoint is enough."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.defer import Deferred, DeferredList, succeed
+
+from twistedetcd.api.calls import answer, method
+from twistedetcd.api.inspect.traffic import ClientTraffic, load_of
+from twistedetcd.cluster.members import Member
+from twistedetcd.errors import EtcdError, TooManyRequestsError
+from twistedetcd.pb import inspect_pb2 as pb
+from twistedetcd.protocols.grpc import Method
+from twistedetcd.protocols.grpc.calls import ServerCall
+from twistedetcd.server.member import EtcdServer
+
+OVERVIEW, TOP = "overview", "top"
+SAMPLE_SECONDS = 1.0
+RESPONSE_SECONDS = 1.0
+IN_FLIGHT_MAX = 32
+"""Concurrent calls, so that they cannot crowd out the peer RPCs of leases."""
+
+
+class ClusterInspectionAPI:
+    """The handlers of Overview and Top."""
+
+    def __init__(self, member: EtcdServer, clients: ClientTraffic) -> None:
+        self._member = member
+        self._clients = clients
+        self._in_flight = 0
+        self._peers = member.clustering.peers
+        self._peers.answers[OVERVIEW] = self._own_overview
+        self._peers.answers[TOP] = self._own_top
+
+    def methods(self) -> dict[str, Method]:
+        def handle(call: ServerCall, raw: bytes, request: Any) -> None:
+            responding = self._top() if isinstance(request, pb.TopRequest) else self._overview()
+            answer(call, Deferred.fromCoroutine(responding))
+
+        return {
+            "Overview": method(self._member, pb.OverviewRequest, handle),
+            "Top": method(self._member, pb.TopRequest, handle),
+        }
+
+    async def _ask_all(self, kind: str, seconds: float) -> list[tuple[Member, tuple[bool, Any]]]:
+        """Return each member with whether it responded, and its response or the failure."""
+        if self._in_flight >= IN_FLIGHT_MAX:
+            raise TooManyRequestsError
+        members = sorted(self._member.cluster.members, key=lambda member: member.name)
+        asked = [self._peers.ask(member.id, kind, b"", seconds) for member in members]
+        self._in_flight += 1
+        results = await DeferredList(asked, consumeErrors=True)
+        self._in_flight -= 1
+        return list(zip(members, results, strict=True))
+
+    def _with_header(self, response: pb.OverviewResponse | pb.TopResponse) -> bytes:
+        member = self._member
+        return member.header.field(member.store.revision, member.applied_term) + response.SerializeToString()
+
+    async def _overview(self) -> bytes:
+        results = await self._ask_all(OVERVIEW, RESPONSE_SECONDS)
+        response = pb.OverviewResponse(
+            leader=self._member.node.raft.lead,
+            alarms=self._member.alarms.active(),
+            oldest_revision=max(self._member.store.compact_revision, 1),
+        )
+        for member, (responded, result) in results:
+            row = response.members.add(
+                ID=member.id, name=member.name, client_urls=member.client_urls, is_learner=member.is_learner
+            )
+            if responded:
+                row.MergeFromString(result)
+            else:
+                row.error = result.getErrorMessage() or "no response"
+        return self._with_header(response)
+
+    def _own_overview(self, body: bytes) -> Deferred[bytes]:
+        member = self._member
+        overview = pb.MemberOverview(
+            applied_index=member.applied_index,
+            size_bytes=member.pending.size_bytes(),
+            used_bytes=member.pending.size_in_use_bytes(),
+            quota_bytes=member.quota.stated,
+            requests=self._clients.requests,
+        )
+        return succeed(overview.SerializeToString())
+
+    async def _top(self) -> bytes:
+        response = pb.TopResponse()
+        for member, (responded, result) in await self._ask_all(TOP, SAMPLE_SECONDS + RESPONSE_SECONDS):
+            if responded:
+                response.MergeFromString(result)
+            else:
+                response.missing_members.append(member.name or f"{member.id:x}")
+        response.clients.sort(key=load_of, reverse=True)
+        return self._with_header(response)
+
+    def _own_top(self, body: bytes) -> Deferred[bytes]:
+        member, before, began = self._member, self._clients.sample(), self._member.clock.seconds()
+        sampled: Deferred[bytes] = Deferred()
+
+        def report() -> None:
+            member.streams.remove(abort)
+            rows = self._clients.report(before, member.clock.seconds() - began)
+            for row in rows:
+                row.member = member.identity.name
+            sampled.callback(pb.TopResponse(clients=rows).SerializeToString())
+
+        def abort(error: EtcdError) -> None:
+            member.streams.remove(abort)
+            timer.cancel()
+            sampled.errback(error)
+
+        timer = member.clock.callLater(SAMPLE_SECONDS, report)
+        member.streams.add(abort, TOP, False)
+        return sampled

@@ -1,0 +1,105 @@
+"""The methods that describe the store.  They are linearizable, and omit keys that the caller may not read."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from twistedetcd.api.calls import answer, method, serve
+from twistedetcd.api.security.access import Access, check_user
+from twistedetcd.apply.permissions import READ
+from twistedetcd.auth.store import Caller
+from twistedetcd.errors import RequestTooLargeError
+from twistedetcd.interfaces import Work
+from twistedetcd.mvcc.inspection import Inspection
+from twistedetcd.pb import inspect_pb2 as pb
+from twistedetcd.protocols.grpc import Method
+from twistedetcd.protocols.grpc.calls import ServerCall
+from twistedetcd.server.member import EtcdServer
+
+ROWS_DEFAULT = 100
+ROWS_MAX = 1000
+DEPTH_MAX = 16
+REVISIONS_MAX = 10_000
+
+Query = Callable[[Inspection, Any], Work[Any]]
+
+
+class StoreInspectionAPI:
+    """The handlers of Browse, Changes, Usage and Times."""
+
+    def __init__(self, member: EtcdServer, access: Access) -> None:
+        self._member = member
+        self._access = access
+        self._store = member.store
+        self._times = member.revision_times
+
+    def methods(self) -> dict[str, Method]:
+        member = self._member
+        return {
+            "Browse": method(member, pb.BrowseRequest, partial(self._handle, self._browse)),
+            "Changes": method(member, pb.ChangesRequest, partial(self._handle, self._changes)),
+            "Usage": method(member, pb.UsageRequest, partial(self._handle, self._usage)),
+            "Times": method(member, pb.TimesRequest, self._handle_times),
+        }
+
+    def _handle(self, query: Query, call: ServerCall, raw: bytes, request: Any) -> None:
+        def admitted(caller: Caller | None) -> None:
+            serve(self._member, call, partial(self._read, query, request, caller), [request])
+
+        answer(call, self._access.linearized(call, check_user), admitted)
+
+    def _read(self, query: Query, request: Any, caller: Caller | None) -> Work[list[bytes]]:
+        auth = self._access.auth
+        inspection = self._store.inspect(auth.open_to(caller, READ))
+        header, view = self._header(), self._store.read()
+        try:
+            response = yield from self._access.unless_changed(query(inspection, request), auth.revision)
+        finally:
+            view.end()
+        return [header, response.SerializeToString()]
+
+    def _header(self) -> bytes:
+        return self._member.header.field(self._store.revision, self._member.applied_term)
+
+    def _newest(self, revision: int) -> int:
+        return revision if 0 < revision < self._store.revision else self._store.revision
+
+    def _browse(self, inspection: Inspection, request: pb.BrowseRequest) -> Work[pb.BrowseResponse]:
+        self._store.check_revision(request.revision)
+        main = self._newest(request.revision)
+        return inspection.browse(request.prefix, request.start, request.search, main, _rows(request.limit))
+
+    def _changes(self, inspection: Inspection, request: pb.ChangesRequest) -> Work[pb.ChangesResponse]:
+        query = request.key, self._newest(request.revision), _rows(request.limit)
+        if request.is_prefix:
+            page = yield from inspection.prefix_changes(*query)
+        else:
+            page = inspection.key_changes(*query)
+        for change in page.changes:
+            change.time_ms = self._times.time_of(change.revision)
+        return page
+
+    def _usage(self, inspection: Inspection, request: pb.UsageRequest) -> Work[pb.UsageResponse]:
+        return inspection.usage(request.prefix, min(request.depth or 1, DEPTH_MAX), _rows(request.limit))
+
+    def _handle_times(self, call: ServerCall, raw: bytes, request: pb.TimesRequest) -> None:
+        if len(request.revisions) > REVISIONS_MAX:
+            raise RequestTooLargeError
+
+        def admitted(caller: Caller | None) -> None:
+            times = self._times
+            ms = request.time_ms if request.HasField("time_ms") else times.now_ms() - request.age_ms
+            response = pb.TimesResponse(
+                times_ms=map(times.time_of, request.revisions),
+                revision=times.revision_at(ms),
+                oldest_time_ms=times.oldest_ms,
+            )
+            call.reply(self._header() + response.SerializeToString())
+
+        answer(call, self._access.linearized(call, check_user), admitted)
+
+
+def _rows(limit: int) -> int:
+    return min(limit or ROWS_DEFAULT, ROWS_MAX)

@@ -1,0 +1,114 @@
+"""Traffic counters by client host and user."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from heapq import nlargest
+
+from twistedetcd.api.security.identity import Identity
+from twistedetcd.errors import EtcdError
+from twistedetcd.pb.inspect_pb2 import ClientLoad
+from twistedetcd.protocols.grpc.calls import ServerCall
+from twistedetcd.protocols.grpc.counting import UNATTRIBUTED, Traffic
+
+CLIENTS_KEPT = 1000
+"""The table grows by this many clients, then keeps this many of the busiest and those that have watches."""
+CLIENTS_REPORTED = 100
+INVALID_TOKEN = "(invalid token)"
+_ZERO = (0, 0, 0)
+_BYTES_PER_REQUEST = 4096  # a transfer of this size ranks like one request
+
+Sample = Mapping[Traffic, tuple[int, int, int]]
+
+
+class ClientTraffic:
+    """The counters of a member's clients.  A connection looks them up once, then increments them directly."""
+
+    def __init__(self, identity: Identity) -> None:
+        self._identity = identity
+        self._clients: dict[tuple[str, str], Traffic] = {}
+        self._clients_max = 2 * CLIENTS_KEPT
+        self._at_eviction: Sample = {}
+        self._evicted_requests = 0
+
+    def of(self, call: ServerCall) -> Traffic:
+        """Return the counters of a call's client."""
+        if call.request.refusal is not None:
+            return UNATTRIBUTED  # this includes JSON over HTTP/2, which the gateway counts
+        try:
+            user = self._identity.caller(call).name
+        except EtcdError:
+            user = INVALID_TOKEN
+        peer = call.connection.peer
+        client = "in-process" if peer is None else getattr(peer, "host", "unix"), user
+        traffic = self._clients.get(client)
+        if traffic is None:
+            if len(self._clients) >= self._clients_max:
+                self._evict()
+            # A lagging member may recognize the token by the next call.
+            traffic = self._clients[client] = Traffic(is_stale=user == INVALID_TOKEN)
+        traffic.peer = peer
+        return traffic
+
+    def _evict(self) -> None:
+        kept = set(self._busiest(self._at_eviction, CLIENTS_KEPT))
+        for client, traffic in list(self._clients.items()):
+            if client not in kept and not traffic.watches:
+                traffic.is_stale = True
+                self._evicted_requests += traffic.requests
+                del self._clients[client]
+        self._clients_max = len(self._clients) + CLIENTS_KEPT
+        self._at_eviction = self.sample()
+
+    def _busiest(self, since: Sample, count: int) -> list[tuple[str, str]]:
+        def load(client: tuple[str, str]) -> tuple[float, int]:
+            traffic = self._clients[client]
+            return _weight(*_growth(traffic, since)), traffic.requests
+
+        return nlargest(count, self._clients, key=load)
+
+    @property
+    def requests(self) -> int:
+        """The number of requests from all clients since the member started."""
+        return self._evicted_requests + sum(traffic.requests for traffic in self._clients.values())
+
+    def sample(self) -> Sample:
+        """Return a copy of the counters, for `report`."""
+        return {one: (one.requests, one.received_bytes, one.sent_bytes) for one in self._clients.values()}
+
+    def report(self, since: Sample, seconds: float) -> list[ClientLoad]:
+        """Return the busiest clients, with their rates since a sample that was taken ``seconds`` ago."""
+        rows = []
+        for address, user in self._busiest(since, CLIENTS_REPORTED):
+            traffic = self._clients[address, user]
+            requests, received, sent = (round(grown / seconds) for grown in _growth(traffic, since))
+            rows.append(
+                ClientLoad(
+                    address=address,
+                    last_port=getattr(traffic.peer, "port", 0),
+                    user=user,
+                    watches=traffic.watches,
+                    requests=traffic.requests,
+                    received_bytes=traffic.received_bytes,
+                    sent_bytes=traffic.sent_bytes,
+                    requests_per_second=requests,
+                    received_bytes_per_second=received,
+                    sent_bytes_per_second=sent,
+                )
+            )
+        return rows
+
+
+def load_of(row: ClientLoad) -> tuple[float, int]:
+    """Return the sort key of a reported client: its current load, then its total requests."""
+    rates = row.requests_per_second, row.received_bytes_per_second, row.sent_bytes_per_second
+    return _weight(*rates), row.requests
+
+
+def _weight(requests: int, received_bytes: int, sent_bytes: int) -> float:
+    return requests + (received_bytes + sent_bytes) / _BYTES_PER_REQUEST
+
+
+def _growth(traffic: Traffic, since: Sample) -> tuple[int, int, int]:
+    requests, received, sent = since.get(traffic, _ZERO)
+    return traffic.requests - requests, traffic.received_bytes - received, traffic.sent_bytes - sent

@@ -1,0 +1,332 @@
+"""The commands that etcdctl lacks: ``history``, ``diff``, ``revert``, ``du`` and ``top``."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import shutil
+from base64 import b64encode
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from datetime import datetime, timedelta
+from typing import Any
+
+from twisted.internet.defer import Deferred
+
+from twistedetcd.cli.commands import Command
+from twistedetcd.cli.ctl.display import text
+from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.errors import CommandError, bad_arguments
+from twistedetcd.cli.flags import SWITCH, TEXT, UINT, Flag
+from twistedetcd.cli.numbers import parse_duration, parse_int, quoted
+from twistedetcd.cli.printing import human, table
+from twistedetcd.client.inspection import USAGE_SECONDS, Difference, InspectionClient, Moment, RevertPlan
+from twistedetcd.client.txn import prefix
+from twistedetcd.interfaces import IChannel
+
+PLAN_LINES_MAX = 50
+_SECRETS = ("password", "auth-jwt-token")
+
+
+class _Client(InspectionClient):
+    """A client that applies ``--command-timeout`` to each RPC."""
+
+    def __init__(self, channel: IChannel, invocation: Invocation) -> None:
+        super().__init__(channel, invocation.outside.reactor)
+        self._seconds = invocation.settings["command-timeout"]
+
+    def call(self, path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
+        return super().call(path, request, seconds or self._seconds)
+
+
+async def _connect(invocation: Invocation) -> _Client:
+    if invocation.display.form not in ("simple", "table", "json"):
+        raise invocation.display.unsupported()
+    return _Client(await invocation.channel(), invocation)
+
+
+def _keys(invocation: Invocation) -> tuple[bytes, bytes | None]:
+    if len(invocation.words) != 1:
+        raise bad_arguments('expected one key; use "" --prefix for all keys')
+    key = os.fsencode(invocation.words[0])
+    return prefix(key) if invocation.flags["prefix"] else (key, None)
+
+
+def _moment(invocation: Invocation, flag: str) -> Moment:
+    given = invocation.flags[flag]
+    with suppress(ValueError, OverflowError):
+        if given.isdecimal():
+            return parse_int(given, allowed=range(1, 2**63))
+        if given[:1].isdecimal() and given.endswith(("h", "m", "s")):
+            return timedelta(seconds=parse_duration(given))
+        return datetime.fromisoformat(given).astimezone()
+    expected = f"--{flag} needs a revision (42), an age (5m) or a timestamp (2026-03-01T12:00:00Z)"
+    raise bad_arguments(f"{expected}, not {quoted(given)}" if given else expected)
+
+
+def _shown(invocation: Invocation, data: bytes) -> str:
+    """Format a key or value on one line, quoting it unless it is plain text."""
+    if invocation.display.is_hex:
+        return "".join(f"\\x{byte:02x}" for byte in data)
+    plain = text(data)
+    is_plain = plain and plain.isprintable() and plain == plain.strip() and not plain.startswith('"')
+    return plain if is_plain else quoted(plain)
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
+
+
+def _print(invocation: Invocation, document: Any, lines: Iterable[str]) -> None:
+    if invocation.display.form == "json":
+        lines = [json.dumps(document, default=_json_value, separators=(",", ":"))]
+    invocation.output.lines(lines)
+
+
+def _json_value(value: Any) -> Any:
+    if isinstance(value, bytes):
+        return b64encode(value).decode()
+    if isinstance(value, datetime):
+        return _timestamp(value)
+    if hasattr(value, "DESCRIPTOR"):
+        return {field.name: getattr(value, field.name) for field in value.DESCRIPTOR.fields}
+    return list(value)
+
+
+def _timestamp(time: datetime | None) -> str:
+    return "unknown" if time is None else f"{time:%Y-%m-%dT%H:%M:%S}.{time.microsecond // 100_000}Z"
+
+
+def _columns(invocation: Invocation, heads: str, rows: Iterable[Sequence[object]]) -> Iterator[str]:
+    cells = [heads.split(), *([str(cell) for cell in row] for row in rows)]
+    if invocation.display.form == "table":
+        yield from table(cells[0], cells[1:]).split("\n")
+        return
+    widths = [min(max(map(len, column)), 60) for column in zip(*cells, strict=True)]
+    for row in cells:
+        yield "  ".join(map(str.ljust, row, widths)).rstrip()
+
+
+def _documents(differences: list[Difference]) -> Iterator[dict[str, Any]]:
+    return ({"kind": one.kind, **one._asdict()} for one in differences)
+
+
+def _diff_lines(invocation: Invocation, differences: list[Difference]) -> Iterator[str]:
+    for one in differences:
+        yield f"{one.kind} {_shown(invocation, one.key)}"
+        for sign, record in (("-", one.before), ("+", one.after)):
+            if record is not None:
+                lease = f" (lease {record.lease:016x})" if record.lease else ""
+                yield f"  {sign} {_shown(invocation, record.value)}{lease}"
+
+
+def _summary(differences: list[Difference]) -> str:
+    kinds = [one.kind for one in differences]
+    return ", ".join(f"{kinds.count(kind)} {kind}" for kind in ("added", "changed", "deleted"))
+
+
+async def _history(invocation: Invocation) -> None:
+    keys = _keys(invocation)
+    changes = await (await _connect(invocation)).history(*keys)
+    typed = [("DELETE" if change.value is None else "PUT", change) for change in changes]
+    rows = (
+        (
+            revision,
+            _timestamp(time),
+            kind,
+            _shown(invocation, key),
+            _shown(invocation, value) if value else "",
+        )
+        for kind, (revision, time, key, value, _) in typed
+    )
+    document = {"changes": ({"type": kind, **change._asdict()} for kind, change in typed)}
+    lines = _columns(invocation, "REVISION TIME TYPE KEY VALUE", rows)
+    _print(invocation, document, lines if changes else ["No retained changes."])
+
+
+async def _diff(invocation: Invocation) -> None:
+    keys, since = _keys(invocation), _moment(invocation, "from")
+    to = _moment(invocation, "to") if invocation.flags["to"] else None
+    diff = await (await _connect(invocation)).diff(*keys, since=since, to=to)
+
+    def lines() -> Iterator[str]:
+        yield from _diff_lines(invocation, diff.differences)
+        yield f"From revision {diff.since} to {diff.to}: {_summary(diff.differences)}."
+
+    document = {"from": diff.since, "to": diff.to, "differences": _documents(diff.differences)}
+    _print(invocation, document, lines())
+
+
+def _confirmation(invocation: Invocation, plan: RevertPlan) -> str:
+    """Return the command that executes a plan on the same cluster, without any password."""
+    words = [invocation.program]
+    for name, value in invocation.given.items():
+        if name in invocation.settings and name not in _SECRETS:
+            if isinstance(value, tuple):
+                value = ",".join(value)
+            elif isinstance(value, float):
+                value = f"{value}s"
+            words.append(f"--{name}={value.partition(':')[0] if name == 'user' else value}")
+    flags = ["--prefix"] if invocation.flags["prefix"] else []
+    flags += ["--unchanged-since", str(plan.unchanged_since), "--to", str(plan.to), "--yes"]
+    key = invocation.words[0]
+    return shlex.join([*words, "revert", *([*flags, "--", key] if key.startswith("-") else [key, *flags])])
+
+
+def _skipped(invocation: Invocation, conflicts: list[bytes], expired: list[bytes]) -> Iterator[str]:
+    yield from (f"conflict {_shown(invocation, key)}: modified since the plan was made" for key in conflicts)
+    yield from (f"skipped {_shown(invocation, key)}: its lease has expired" for key in expired)
+
+
+def _atomicity(plan: RevertPlan) -> str:
+    if (transactions := plan.transactions) > 1:
+        return f"This needs {transactions} transactions, so clients can see a partly reverted state."
+    return "This needs one transaction."
+
+
+def _plan_lines(invocation: Invocation, plan: RevertPlan) -> Iterator[str]:
+    yield from _diff_lines(invocation, plan.writes[:PLAN_LINES_MAX])
+    if len(plan.writes) > PLAN_LINES_MAX:
+        yield f"... and {len(plan.writes) - PLAN_LINES_MAX} more; -w json lists all"
+    yield from _skipped(invocation, plan.conflicts, plan.expired)
+    if plan.writes:
+        yield f"Plan to restore revision {plan.to}: {_summary(plan.writes)}. {_atomicity(plan)}"
+        yield f"Nothing was written. To confirm, run:\n  {_confirmation(invocation, plan)}"
+    else:
+        yield f"Nothing to revert to revision {plan.to}."
+
+
+async def _revert(invocation: Invocation) -> None:
+    keys, to, since = _keys(invocation), _moment(invocation, "to"), invocation.flags["unchanged-since"]
+    client = await _connect(invocation)
+    plan = await client.plan_revert(*keys, to=to, unchanged_since=min(since, 2**63 - 1))
+    command = _confirmation(invocation, plan)
+    document = {"applied": invocation.flags["yes"], "to": plan.to, "command": command}
+    if not invocation.flags["yes"]:
+        document |= vars(plan) | {"writes": _documents(plan.writes), "transactions": plan.transactions}
+        _print(invocation, document, _plan_lines(invocation, plan))
+        return
+    if plan.writes:
+        invocation.notice(f"{_atomicity(plan)} If interrupted, resume with:\n  {command}")
+    shown_at = client.clock.seconds()
+
+    def progress(handled: int) -> None:
+        nonlocal shown_at
+        if client.clock.seconds() - shown_at >= 1:
+            shown_at = client.clock.seconds()
+            invocation.notice(f"{handled} of {len(plan.writes)} keys ({handled / len(plan.writes):.0%})")
+
+    result = await client.revert(plan, progress)
+    reverted, transactions = _count(result.reverted, "key"), _count(result.transactions, "transaction")
+    lines = [*_skipped(invocation, result.conflicts, result.expired)]
+    lines.append(f"Reverted {reverted} to revision {plan.to} in {transactions}.")
+    _print(invocation, document | vars(result), lines)
+    if result.conflicts:
+        conflicts = _count(len(result.conflicts), "conflicting key")
+        raise CommandError(f"{conflicts} not reverted; to overwrite, repeat without --unchanged-since")
+
+
+async def _du(invocation: Invocation) -> None:
+    if len(invocation.words) > 1:
+        raise bad_arguments("du takes at most one prefix")
+    for flag, most in (("depth", 16), ("limit", 1000)):
+        if not 1 <= invocation.flags[flag] <= most:
+            raise bad_arguments(f"--{flag} must be between 1 and {most}")
+    client = await _connect(invocation)
+    start, flags = os.fsencode("".join(invocation.words)), invocation.flags
+    seconds = invocation.typed.get("command-timeout", USAGE_SECONDS)
+    usage = await client.usage(start, flags["depth"], flags["limit"], seconds)
+    total = f"(total, with {_count(usage.omitted, 'row')} beyond --limit)" if usage.omitted else "(total)"
+    named = [*((row, _shown(invocation, row.prefix)) for row in usage.rows), (usage.total, total)]
+    rows = ((row.keys, human(row.live_bytes), human(row.history_bytes), name) for row, name in named)
+    _print(invocation, usage, _columns(invocation, "KEYS LIVE HISTORY PREFIX", rows))
+
+
+async def _top(invocation: Invocation) -> None:
+    if invocation.words:
+        raise bad_arguments("top takes no arguments")
+    client = await _connect(invocation)
+    while True:
+        sample = await client.top()
+        rows = (
+            (
+                *(row.address, row.last_port or "-", _shown(invocation, row.user.encode() or b"-")),
+                *(row.member, row.requests_per_second),
+                *(human(row.received_bytes_per_second), human(row.sent_bytes_per_second)),
+                *(row.watches, row.requests, human(row.received_bytes + row.sent_bytes)),
+            )
+            for row in sample.clients
+        )
+        lines = [f"Member {name} did not report its clients." for name in sample.missing_members]
+        lines += _columns(
+            invocation, "ADDRESS PORT USER MEMBER REQ/S IN/S OUT/S WATCHES REQUESTS BYTES", rows
+        )
+        if not invocation.output.is_terminal or invocation.display.form == "json":
+            _print(invocation, sample, lines)
+            return
+        invocation.output.clear_screen()
+        invocation.output.lines(lines[: shutil.get_terminal_size().lines - 1])
+
+
+_PREFIX = Flag("prefix", SWITCH, "false", "Select every key that starts with <key>")
+_MOMENTS = (
+    "A state is a revision (42), an age (5m, 1h30m) or a timestamp (2026-03-01T12:00:00Z; local time\n"
+    "without a zone). Times are accurate to about a second, and are not available from Go etcd."
+)
+COMMANDS = (
+    Command(
+        "history",
+        "<key>",
+        "List the retained changes of a key or prefix",
+        _history,
+        (_PREFIX,),
+        example="history jobs/ --prefix",
+    ),
+    Command(
+        "diff",
+        "<key>",
+        "Compare two states of a key or prefix",
+        _diff,
+        (
+            Flag("from", TEXT, "", "The first state (required)"),
+            _PREFIX,
+            Flag("to", TEXT, "", "The second state; the current one by default"),
+        ),
+        _MOMENTS,
+        example="diff jobs/ --prefix --from 5m",
+    ),
+    Command(
+        "revert",
+        "<key>",
+        "Restore an earlier state of a key or prefix",
+        _revert,
+        (
+            _PREFIX,
+            Flag("to", TEXT, "", "The state to restore (required)"),
+            Flag("unchanged-since", UINT, "0", "Report keys changed after this revision as conflicts"),
+            Flag("yes", SWITCH, "false", "Make the writes instead of printing the plan"),
+        ),
+        _MOMENTS,
+        example="revert jobs/ --prefix --to 5m",
+    ),
+    Command(
+        "du",
+        "[prefix]",
+        "Show keys, live bytes and history bytes by prefix",
+        _du,
+        (
+            Flag("depth", UINT, "1", "Number of /-separated levels to list"),
+            Flag("limit", UINT, "50", "List at most this many of the largest rows"),
+        ),
+        example="du /registry/ --depth 2",
+    ),
+    Command(
+        "top",
+        "",
+        "Show the load on all members by client address and user",
+        _top,
+        description="Refreshes every second on a terminal, and prints one sample otherwise. Requires root.",
+        example="top",
+    ),
+)

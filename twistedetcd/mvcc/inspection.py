@@ -1,0 +1,257 @@
+"""Read-only queries for operators: the key tree, recent changes and space usage, in slices of work."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from heapq import heappop, heappush
+from typing import TYPE_CHECKING
+
+from twistedetcd.mvcc.index import Index
+from twistedetcd.mvcc.pending import Pending
+from twistedetcd.mvcc.revision import RECORD_KEY_BYTES, key_of, main_of, record_key
+from twistedetcd.pb.inspect_pb2 import BrowseResponse, ChangesResponse, RevisionChanges, UsageResponse
+from twistedetcd.util.intervals import Intervals
+from twistedetcd.util.work import SLICE_BYTES, SLICE_KEYS, Pace, Work
+
+if TYPE_CHECKING:
+    from twistedetcd.mvcc.store import Store
+
+SEPARATOR = b"/"
+PAGE_BYTES_MAX = 2 * 1024 * 1024
+"""The size of keys and values at which a response ends early."""
+LOG_SLICES_MAX = 50
+"""The number of slices after which a search for a prefix's changes returns what it has found."""
+_BYTES_PER_KEY = SLICE_BYTES // SLICE_KEYS
+
+
+class Inspection:
+    """
+    One query of a store.  A read transaction must stay open meanwhile, to hold back new compactions.
+
+    Keys outside ``readable`` affect neither the entries nor the counts of a result.
+    """
+
+    def __init__(self, store: Store, index: Index, pending: Pending, readable: Intervals) -> None:
+        self._store = store
+        self._index = index
+        self._pending = pending
+        self._readable = readable
+        self._pace = Pace()
+
+    def _ranges(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        """Yield the readable ranges under a prefix from ``start`` on.  An empty end is unbounded."""
+        prefix_end = _end_of(prefix)
+        for low, high in self._readable.items():
+            first, end = max(low, prefix, start), min(filter(None, (high, prefix_end)), default=b"")
+            if not end or first < end:
+                yield first, end
+
+    def browse(
+        self, prefix: bytes, start: bytes, search: bytes, main: int, limit: int
+    ) -> Work[BrowseResponse]:
+        """List the keys and prefixes directly under a prefix, or else all keys that contain ``search``."""
+        page, size = BrowseResponse(), 0
+        while key := (yield from self._next_key(prefix, start, search, main)):
+            if len(page.entries) == limit or size >= PAGE_BYTES_MAX:
+                page.next = key
+                break
+            size += len(key)
+            child = None if search else _child_prefix(key, prefix)
+            if child is None:
+                page.entries.add(key=key)
+                start = key + b"\0"
+            else:
+                page.entries.add(key=child, is_prefix=True, keys=(yield from self._count(child, main)))
+                start = _end_of(child)
+        return page
+
+    def _next_key(self, prefix: bytes, start: bytes, search: bytes, main: int) -> Work[bytes]:
+        """Return the first matching key at a revision, or empty bytes."""
+        index, wanted, skip = self._index, 1, len(prefix)
+        self._pace.spend(self._readable.weight)
+        for first, end in self._ranges(prefix, start):
+            while names := (index.keys if self._store.shows(main) else index.names)(first, end, wanted):
+                self._pace.spend(len(names) + sum(map(len, names)) // _BYTES_PER_KEY)
+                if self._pace.tired():
+                    yield
+                for name in names:
+                    if name.find(search, skip) >= 0 and index.get_at(name, main) is not None:
+                        return name
+                first, wanted = names[-1] + b"\0", min(4 * wanted, SLICE_KEYS)
+        return b""
+
+    def _count(self, prefix: bytes, main: int) -> Work[int]:
+        total = 0
+        for first, end in self._ranges(prefix):
+            count = self._index.count_at(first, end, main)
+            if count is None:
+                return 0
+            total += count
+            yield
+        return total
+
+    def key_changes(self, key: bytes, main: int, limit: int) -> ChangesResponse:
+        """List a key's versions up to a revision, with their values."""
+        page, size = ChangesResponse(), 0
+        if key in self._readable:
+            for version in self._index.versions(key, record_key(main + 1, 0), limit + 1):
+                if len(page.changes) == limit or size >= PAGE_BYTES_MAX:
+                    page.next = main_of(version)
+                    break
+                record = self._pending.record(version)
+                size += len(record)
+                change = page.changes.add(revision=main_of(version))
+                change.kv.ParseFromString(record)
+                _count_change(change, version)
+        return page
+
+    def prefix_changes(self, prefix: bytes, main: int, limit: int) -> Work[ChangesResponse]:
+        """Summarize the revisions up to ``main`` that changed keys under a prefix."""
+        page, oldest = ChangesResponse(), max(self._store.compact_revision, 1)
+        span, slices, size = 1, 0, 0
+        # The backend iterates only forwards, so go back in spans of revisions that take about one slice.
+        while main >= oldest and slices < LOG_SLICES_MAX:
+            first = max(oldest, main - span + 1)
+            records, complete = self._store.history(record_key(first, 0), main, SLICE_KEYS, SLICE_BYTES)
+            slices += 1
+            yield
+            if not complete and first < main:
+                span = max(1, span // 4)
+                continue
+            found: dict[int, RevisionChanges] = {}
+            self._summarize(prefix, records, found)
+            while not complete:
+                records, complete = self._store.history(records[-1][0] + b"\0", main, SLICE_KEYS, SLICE_BYTES)
+                self._summarize(prefix, records, found)
+                slices += 1
+                yield
+            for change in reversed(found.values()):
+                if len(page.changes) == limit or size >= PAGE_BYTES_MAX:
+                    page.next = change.revision
+                    return page
+                page.changes.append(change)
+                size += change.ByteSize()
+            main, span = first - 1, min(2 * span, SLICE_KEYS)
+        page.next = main if main >= oldest else 0
+        return page
+
+    def _summarize(
+        self, prefix: bytes, records: list[tuple[bytes, bytes]], found: dict[int, RevisionChanges]
+    ) -> None:
+        for version, record in records:
+            key, main = key_of(record), main_of(version)
+            if key.startswith(prefix) and key in self._readable:
+                if main not in found:
+                    found[main] = RevisionChanges(revision=main, kv={"key": key})
+                _count_change(found[main], version)
+
+    def usage(self, prefix: bytes, depth: int, limit: int) -> Work[UsageResponse]:
+        """Return the largest keys and prefixes up to ``depth`` levels under a prefix."""
+        totals, after = _Totals(prefix, depth, limit), record_key(self._store.revision + 1, 0)
+        for first, end in self._ranges(prefix):
+            while names := self._index.names(first, end, SLICE_KEYS):
+                for name in names:
+                    yield from self._measure(name, after, totals.add)
+                first = names[-1] + b"\0"
+        return totals.response()
+
+    def _measure(self, key: bytes, before: bytes, add: Callable[[bytes, int, int], None]) -> Work[None]:
+        pace, live, history, more = self._pace, 0, 0, True
+        while more:
+            if pace.tired():
+                yield
+            # An earlier compaction may remove versions between slices, so they are looked up in each one.
+            versions = self._index.versions(key, before, SLICE_KEYS)
+            more, read = len(versions) == SLICE_KEYS, 0
+            for before in versions:
+                size = len(self._pending.record(before))
+                if live or history or len(before) > RECORD_KEY_BYTES:
+                    history += size
+                else:
+                    live = size
+                read += size
+                if read >= SLICE_BYTES:
+                    more = True
+                    break
+            pace.spend(1 + len(versions) + read // _BYTES_PER_KEY)
+        if live or history:
+            add(key, live, history)
+
+
+class _Row:
+    __slots__ = ("history", "keys", "live", "prefix")
+
+    def __init__(self, prefix: bytes) -> None:
+        self.prefix = prefix
+        self.keys = self.live = self.history = 0
+
+
+class _Totals:
+    """Sums sorted keys by prefix, holding only the current key's ancestors and the largest finished rows."""
+
+    def __init__(self, prefix: bytes, depth: int, limit: int) -> None:
+        self._depth = depth
+        self._limit = limit
+        self._path = [_Row(prefix)]
+        self._largest: list[tuple[int, int, bytes, int, int]] = []
+        self._rows = self._name_bytes = 0
+
+    def add(self, key: bytes, live: int, history: int) -> None:
+        path = self._path
+        while not key.startswith(path[-1].prefix):
+            self._leave()
+        while len(path) <= self._depth:
+            child = _child_prefix(key, path[-1].prefix)
+            if child is None:
+                if key != path[-1].prefix:
+                    self._finish(key, int(live > 0), live, history)
+                break
+            path.append(_Row(child))
+        row = path[-1]
+        row.keys += live > 0
+        row.live += live
+        row.history += history
+
+    def _leave(self) -> None:
+        row = self._path.pop()
+        parent = self._path[-1]
+        parent.keys += row.keys
+        parent.live += row.live
+        parent.history += row.history
+        self._finish(row.prefix, row.keys, row.live, row.history)
+
+    def _finish(self, name: bytes, keys: int, live: int, history: int) -> None:
+        self._rows += 1
+        self._name_bytes += len(name)
+        heappush(self._largest, (live + history, -len(name), name, keys, live))
+        while len(self._largest) > self._limit or self._name_bytes > PAGE_BYTES_MAX:
+            self._name_bytes -= len(heappop(self._largest)[2])
+
+    def response(self) -> UsageResponse:
+        while len(self._path) > 1:
+            self._leave()
+        response = UsageResponse(omitted=self._rows - len(self._largest))
+        for size, _, name, keys, live in sorted(self._largest, key=lambda row: (-row[0], row[2])):
+            response.rows.add(prefix=name, keys=keys, live_bytes=live, history_bytes=size - live)
+        total, root = response.total, self._path[0]
+        total.prefix, total.keys = root.prefix, root.keys
+        total.live_bytes, total.history_bytes = root.live, root.history
+        return response
+
+
+def _count_change(change: RevisionChanges, version: bytes) -> None:
+    if len(version) > RECORD_KEY_BYTES:
+        change.deletes += 1
+    else:
+        change.puts += 1
+
+
+def _child_prefix(key: bytes, prefix: bytes) -> bytes | None:
+    """Return a key's next level under a prefix, if any.  A leading separator is not a level of its own."""
+    at = key.find(SEPARATOR, len(prefix) + 1)
+    return None if at < 0 else key[: at + 1]
+
+
+def _end_of(prefix: bytes) -> bytes:
+    kept = prefix.rstrip(b"\xff")
+    return kept and kept[:-1] + bytes([kept[-1] + 1])

@@ -1,0 +1,202 @@
+"""
+A member's local index from revisions to wall-clock times.
+
+Log entries carry no time, and the time at which a member applies one is wrong during replay and catch-up.
+Instead, each member samples the leader's revision twice a second.  A revision has a time only if it appeared
+between two samples that are close together.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable
+from struct import Struct
+from typing import Any
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twistedetcd.errors import EtcdError, NotLeaderError
+from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.coordination.peers import Peers, read_number
+
+SAMPLE_SECONDS = 0.5
+RESPONSE_SECONDS_MAX = 1.0
+GAP_MS_MAX = 2000
+"""Revisions that appear between samples further apart than this have no time."""
+ENTRIES_MAX = 131_072
+"""18 hours of continuous writes.  Idle periods take no space."""
+RECORD = Struct(">4q")
+"""Two consecutive samples as revision and time, so that a lost record leaves a gap and no wrong time."""
+REVISION = "revision"
+"""The peer RPC that returns the leader's revision in eight bytes.  Older releases reject it."""
+
+
+class RevisionTimes:
+    """
+    The index: each sampled revision, with the first and last time at which it was current.
+
+    Times are Unix milliseconds, and 0 means unknown.
+
+    Args:
+        wall: Returns Unix time in seconds.
+        revision: Returns the local store's revision.
+        saved: The records of earlier runs.
+        save: Appends a record to them.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        wall: Callable[[], float],
+        revision: Callable[[], int],
+        saved: Iterable[bytes],
+        save: Callable[[bytes], Deferred[Any]],
+    ) -> None:
+        self._wall = wall
+        self.local_revision = revision
+        self._save = save
+        self._is_failing = False
+        self._revisions, self._first, self._last = array("q"), array("q"), array("q")
+        try:
+            for earlier, earlier_ms, later, later_ms in map(RECORD.unpack, saved):
+                self._add(earlier, earlier_ms)
+                self._add(later, later_ms)
+        except OSError as error:
+            self._log.warn("cannot read the saved revision times: {error}", error=error)
+
+    def now_ms(self) -> int:
+        """Return the current time, truncated to the tenth of a second that tools display."""
+        return int(self._wall() * 10) * 100
+
+    @property
+    def oldest_ms(self) -> int:
+        """The time of the oldest sample."""
+        return self._first[0] if self._first else 0
+
+    def observe(self, revision: int) -> None:
+        """Record that ``revision`` is the cluster's current one."""
+        sample = revision, self.now_ms()
+        previous = (self._revisions[-1], self._last[-1]) if self._revisions else sample
+        if self._add(*sample):
+            self._save(RECORD.pack(*previous, *sample)).addCallbacks(self._saved, self._not_saved)
+
+    def close(self) -> None:
+        """Record the revisions that were applied since the last sample."""
+        if self._is_recent() and self.local_revision() > self._revisions[-1]:
+            self.observe(self.local_revision())
+
+    def _saved(self, _: object) -> None:
+        self._is_failing = False
+
+    def _not_saved(self, failure: Failure) -> None:
+        if not self._is_failing:
+            self._log.warn("cannot save revision times: {error}", error=failure.getErrorMessage())
+        self._is_failing = True
+
+    def _add(self, revision: int, ms: int) -> bool:
+        """Add a sample, and return whether it begins a new entry."""
+        revisions, first, last = self._revisions, self._first, self._last
+        if revisions and ms < last[-1] - GAP_MS_MAX:  # the clock was set back, so later times are ambiguous
+            self._delete(slice(bisect_left(last, ms - GAP_MS_MAX), None))
+        if revisions and revision < revisions[-1]:  # --force-new-cluster can discard revisions
+            self._delete(slice(bisect_right(revisions, revision), None))
+        if revisions:
+            ms = max(ms, last[-1])
+            if revision == revisions[-1]:
+                last[-1] = ms
+                return False
+        if len(revisions) >= ENTRIES_MAX:
+            self._delete(slice(ENTRIES_MAX // 64))
+        revisions.append(revision)
+        first.append(ms)
+        last.append(ms)
+        return True
+
+    def _delete(self, entries: slice) -> None:
+        del self._revisions[entries], self._first[entries], self._last[entries]
+
+    def _is_recent(self) -> bool:
+        return bool(self._last) and 0 <= self.now_ms() - self._last[-1] <= GAP_MS_MAX
+
+    def _is_continuous(self, at: int) -> bool:
+        """Return whether sampling had no gap before entry ``at``, or before now if that is past the end."""
+        if at == len(self._first):
+            return self._is_recent()
+        return at > 0 and self._first[at] - self._last[at - 1] <= GAP_MS_MAX
+
+    def time_of(self, revision: int) -> int:
+        """Return when a revision was written."""
+        at = bisect_left(self._revisions, revision)
+        if revision > self.local_revision() or not self._is_continuous(at):
+            return 0
+        return self._first[at] if at < len(self._first) else self.now_ms()
+
+    def revision_at(self, ms: int) -> int:
+        """Return the revision that was current at a time, or 0.  The member must have caught up."""
+        if (ahead := ms - self.now_ms()) >= 0:
+            return self.local_revision() if ahead <= GAP_MS_MAX else 0
+        at = bisect_right(self._first, ms)
+        return self._revisions[at - 1] if at and (ms <= self._last[at - 1] or self._is_continuous(at)) else 0
+
+
+class RevisionSampler:
+    """Feeds the leader's revision to the index ``times``, and reports it to the followers while leading."""
+
+    def __init__(
+        self, clock: IReactorTime, times: RevisionTimes, node: RaftNode, peers: Peers, election_seconds: float
+    ) -> None:
+        self._clock = clock
+        self.times = times
+        self._node = node
+        self._peers = peers
+        self._election_seconds = election_seconds
+        self._timer: IDelayedCall | None = None
+        self._awake_ms = times.now_ms()
+        self._trusted_from = clock.seconds()
+        peers.answers[REVISION] = self._report
+
+    def start(self) -> None:
+        """Take a sample at every interval."""
+        self._awake_ms = self.times.now_ms()
+        self._timer = self._clock.callLater(SAMPLE_SECONDS, self._tick)
+
+    def stop(self) -> None:
+        """Stop sampling."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+            self.times.close()
+
+    def _tick(self) -> None:
+        self._detect_pause()
+        self.start()
+        self.sample()
+
+    def _detect_pause(self) -> None:
+        """A paused leader may have been replaced, which it learns within two election timeouts."""
+        if self.times.now_ms() - self._awake_ms > GAP_MS_MAX and not self._node.raft.alone:
+            self._trusted_from = self._clock.seconds() + 2 * self._election_seconds
+
+    def _report(self, body: bytes) -> Deferred[bytes]:
+        self._detect_pause()
+        node = self._node
+        is_current = node.is_leader and node.applied_term == node.raft.term
+        if not is_current or self._clock.seconds() < self._trusted_from:
+            raise NotLeaderError
+        return succeed(self.times.local_revision().to_bytes(8, "big"))
+
+    def sample(self) -> None:
+        """Take a sample now.  Without a response from a leader, the index has a gap."""
+        if self._node.raft.lead and self._timer is not None:
+            response = self._peers.ask(self._node.raft.lead, REVISION, b"", RESPONSE_SECONDS_MAX)
+            sampled = response.addCallback(self._sampled, self.times.now_ms())
+            sampled.addErrback(lambda failure: failure.trap(EtcdError))
+
+    def _sampled(self, response: bytes, asked_ms: int) -> None:
+        if self._timer is not None and self.times.now_ms() - asked_ms <= RESPONSE_SECONDS_MAX * 1000:
+            self.times.observe(read_number(response))
