@@ -24,7 +24,7 @@ ARGS ?=
 STEPS ?= 1000
 
 # Commands that tests call, and the Debian package of each.
-TOOLS := nghttp:nghttp2-client h2load:nghttp2-client etcdctl:etcd-client strace:strace
+TOOLS := nghttp:nghttp2-client h2load:nghttp2-client etcdctl:etcd-client strace:strace chromium:chromium
 APT := DEBIAN_FRONTEND=noninteractive apt-get -qq -y
 
 # The reactors that the protocols are tested on.
@@ -54,7 +54,7 @@ help:
 	@echo "make proto                        regenerate *_pb2.py and *_pb2.pyi from twistedetcd/pb/*.proto"
 
 run: $(VENV)/run.stamp
-	$(BIN)/twistedetcd $(ARGS)
+	$(BIN)/twistedetcd --enable-console $(ARGS)
 
 # trial --jobs hangs when there is no test to run, so a dry run checks the selection first.
 test: check tools

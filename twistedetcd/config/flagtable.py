@@ -417,6 +417,7 @@ SUPPORTED: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "Additional URLs that serve /metrics and health probes, but not the key-value API.",
             ),
             Flag("metrics", STRING, "basic", "Metrics detail: basic, or extensive to add RPC latencies."),
+            Flag("enable-console", BOOL, "false", "Serve the web console at /console/ on the client port."),
             Flag("enable-pprof", BOOL, "false", "Serve plain-text profiling data under /debug/pprof/."),
             Flag(
                 "warning-apply-duration",

@@ -113,6 +113,7 @@ class Options(TypedDict, total=False):
     audit_log: str | PathLike[str]
     listen_metrics_urls: str | Sequence[str]
     metrics: str
+    enable_console: bool
     enable_pprof: bool
     warning_apply_duration: str | timedelta
     warning_unary_request_duration: str | timedelta

@@ -76,6 +76,7 @@ class Config:
     listen_metrics_urls: tuple[str, ...] = ()
     listen_client_http_urls: tuple[str, ...] = ()
     socket_reuse_port: bool = False
+    enable_console: bool = False
     enable_pprof: bool = False
     enable_grpc_gateway: bool = True
     cors: tuple[str, ...] = ("*",)

@@ -19,6 +19,7 @@ from twisted.web.resource import IResource
 from zope.interface import implementer
 
 from twistedetcd.api.calls import terms
+from twistedetcd.api.http.console import Console
 from twistedetcd.api.http.cors import OriginPolicy
 from twistedetcd.api.http.gateway.resource import Gateway
 from twistedetcd.api.http.routes import scraped_site, site
@@ -102,18 +103,30 @@ class ClientPorts(Service):
         self._reactor = reactor
         self._config = config
         self._member = member = assembly.member
-        counters = CallCounters(label)
+        counters = CallCounters(label, assembly.clients.of)
         message_bytes_max = config.max_request_bytes + GRPC_OVERHEAD_BYTES
         gateway = None
         if config.enable_grpc_gateway:
-            gateway = Gateway(member, assembly.methods, message_bytes_max, config.client_cert_auth)
+            gateway = Gateway(
+                member, assembly.methods, message_bytes_max, config.client_cert_auth, assembly.clients.of
+            )
+        visitors = OriginPolicy(config.cors, config.host_whitelist)
+        self._has_console = config.enable_console and gateway is not None
+        if self._has_console:
+            if b"console" in pages:
+                raise MemberError(
+                    "HTTP endpoint 'console' conflicts with --enable-console; choose another path"
+                )
+            pages = {**pages, b"console": Console(member, visitors)}
+        elif config.enable_console:
+            self._log.warn("--enable-console has no effect without --enable-grpc-gateway")
         everything = site(
             member,
             reactor,
             counters,
             config.feature_gates,
             gateway,
-            OriginPolicy(config.cors, config.host_whitelist),
+            visitors,
             config.enable_pprof or config.log_level == "debug",
             measured,
             pages,
@@ -175,6 +188,9 @@ class ClientPorts(Service):
             self._log.info("ready to serve client requests on {address}", address=where)
             words = "securely" if tls else "insecurely; this is strongly discouraged!"
             log_event(self._log.info, f"serving client traffic {words}", traffic="grpc+http", address=shown)
+        if self._has_console:
+            for url in config.listen_client_http_urls or config.listen_client_urls:
+                self._log.info("serving the web console at {url}/console/", url=url)
 
     async def listen_at(self, endpoints: Sequence[str]) -> None:
         """Also serve clients on these Twisted server endpoints; raise `MemberError` if one is unusable."""

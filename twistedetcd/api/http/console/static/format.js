@@ -1,0 +1,62 @@
+// Keys and values are held as byte strings, with one character per byte, as atob() returns them.
+
+const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+const hexByte = (char) => char.charCodeAt(0).toString(16).padStart(2, "0");
+
+export const fromBase64 = (text = "") => atob(text);
+export const fromText = (text) => Array.from(new TextEncoder().encode(text), (b) => String.fromCharCode(b)).join("");
+export const toHex = (data) => Array.from(data, (char, at) => hexByte(char) + (at % 16 === 15 ? "\n" : " ")).join("");
+export const escapeBytes = (data, pattern, mark) => data.replace(pattern, (char) => mark + hexByte(char));
+
+export function fromHex(text) {
+  const digits = text.replace(/\s/g, "");
+  if (digits.length % 2 || /[^0-9a-f]/i.test(digits)) throw new Error("Enter pairs of hexadecimal digits.");
+  return digits.replace(/../g, (pair) => String.fromCharCode(parseInt(pair, 16)));
+}
+
+/** Decode UTF-8, or return null for data that a text field would not preserve. */
+export function toText(data) {
+  if (/[\x00-\x08\x0b-\x1f\x7f]/.test(data)) return null;
+  try {
+    return decoder.decode(Uint8Array.from(data, (char) => char.charCodeAt(0)));
+  } catch {
+    return null;
+  }
+}
+
+/** Indent JSON token by token, since parsing would round large numbers.  Return null for other data. */
+export function toJSON(data) {
+  const text = toText(data) ?? "";
+  try {
+    JSON.parse(text);
+  } catch {
+    return null;
+  }
+  let depth = 0;
+  const newline = (change) => "\n" + "  ".repeat(Math.min((depth += change), 40));
+  return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\}|\[\]|[{}[\],:]|\s+/g, (token) => {
+    if (token === "{" || token === "[") return token + newline(1);
+    if (token === "}" || token === "]") return newline(-1) + token;
+    return token === "," ? "," + newline(0) : token === ":" ? ": " : token.trim();
+  });
+}
+
+/** Format a key on one line, escaping binary and invisible characters. */
+export function label(data, most = 300) {
+  const escape = (bytes) => escapeBytes(bytes, /[^ -~]/g, "\\x");
+  const text = toText(data)?.replace(/\p{C}/gu, (char) => escape(fromText(char))) ?? escape(data);
+  return text.length > most ? text.slice(0, most) + "…" : text;
+}
+
+// The gateway sends 64-bit integers as strings, and omits zeros.
+export const int = (value) => Number(value ?? 0);
+export const number = (value) => int(value).toLocaleString("en", { maximumFractionDigits: 1 });
+export const count = (value, noun) => `${number(value)} ${noun}${int(value) === 1 ? "" : "s"}`;
+export const hexID = (id) => BigInt(id ?? 0).toString(16);
+export const time = (ms) =>
+  ms ? new Date(int(ms)).toLocaleString([], { dateStyle: "medium", timeStyle: "medium" }) : "time unknown";
+
+export function size(bytes) {
+  const power = Math.min(4, Math.floor(Math.log10(Math.max(int(bytes), 1)) / 3));
+  return `${number(int(bytes) / 1000 ** power)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
+}

@@ -1,0 +1,105 @@
+// The keys view: the prefix tree, search and the revision slider.
+
+import { call, revision, state } from "./api.js";
+import { count, fromBase64, fromText, int, label, time, toText } from "./format.js";
+import { historyCard } from "./history.js";
+import { revertDialog } from "./revert.js";
+import { badge, breadcrumbs, button, empty, fill, h, link, live } from "./ui.js";
+import { editDialog, valueCard } from "./value.js";
+
+function tree({ prefix = "", rev, search = "", start = "" }, selected, signal) {
+  const href = (changes) => link("keys", { prefix, rev, search, start, ...changes });
+  function row(entry) {
+    const key = fromBase64(entry.key), name = h("span.mono.name", label(key.slice(prefix.length) || key));
+    if (!entry.is_prefix) return h("a.row", { href: href({ key }), key, ariaCurrent: key === selected() }, name);
+    const keys = entry.keys && h("span.muted", count(entry.keys, "key"));
+    return h("a.row.folder", { href: link("keys", { prefix: key, rev }) }, name, keys);
+  }
+  const request = { prefix: btoa(prefix), revision: rev, search: btoa(search), start: btoa(start) };
+  return live(signal, {
+    version: () => rev ?? revision(),
+    load: () => call("inspect/browse", request, signal),
+    render: ({ entries, next }) => [
+      entries?.map(row) ?? (search ? empty("No matching keys", "Search matches key names and is case-sensitive.")
+        : empty("No keys here", "Deleted keys can be restored from the history.")),
+      (start || next) && h(".pager", start && h("a", { href: href({ start: "" }) }, "First page"),
+        next && h("a", { href: href({ start: fromBase64(next) }) }, "Next page")),
+    ],
+  });
+}
+
+/** Return an element whose show(identity, build) rebuilds it only if the identity has changed. */
+function region(selector, signal) {
+  let shown, scope;
+  signal.addEventListener("abort", () => scope?.abort());
+  return h(selector, {
+    show(identity, build) {
+      if (JSON.stringify(identity) === shown) return;
+      shown = JSON.stringify(identity);
+      scope?.abort();
+      scope = new AbortController();
+      fill(this, build(scope.signal));
+    },
+  });
+}
+
+export function keysView(page, initial, signal) {
+  let parameters, typing, isDragging = false;
+  const go = (changes) => location.replace(link("keys", { ...parameters, ...changes }));
+  const crumbs = h(".grow"), position = h("strong");
+  const list = region(".rows", signal), details = region(".stack", signal), moment = region(".moment", signal);
+  const search = h("input", {
+    type: "search", ariaLabel: "Search keys", placeholder: "Search under this prefix  ( / )",
+    oninput() {
+      clearTimeout(typing);
+      typing = setTimeout(() => signal.aborted || go({ search: fromText(search.value), start: "" }), 250);
+    },
+  });
+  const slider = h("input.grow", {
+    type: "range", ariaLabel: "Revision",
+    oninput() {
+      isDragging = true;
+      fill(position, `Revision ${slider.value}`);
+    },
+    onpointerup: () => setTimeout(() => (isDragging = false)),
+    onchange() {
+      isDragging = false;
+      go({ rev: slider.value === slider.max ? "" : slider.value });
+    },
+  });
+
+  function moveSlider() {
+    if (isDragging) return;
+    const value = parameters.rev ?? revision();
+    Object.assign(slider, { min: state.overview.oldest_revision, max: revision(), value });
+    fill(position, `Revision ${value}`);
+  }
+
+  function update(changed) {
+    parameters = changed;
+    const { prefix = "", key, rev, start } = parameters;
+    if (document.activeElement !== search) search.value = toText(parameters.search ?? "");
+    fill(crumbs, breadcrumbs(prefix, (path) => link("keys", { prefix: path, rev })));
+    moveSlider();
+    moment.show([prefix, key, rev], (scope) => (!rev ? badge("Live", "good") : [
+      live(scope, {
+        load: () => call("inspect/times", { revisions: [rev] }, scope),
+        render: ({ times_ms: [ms] }) => badge(time(int(ms)), "warn"),
+      }),
+      button(key ? "Revert key…" : "Revert prefix…", () => revertDialog(key ?? prefix, !key, rev)),
+      button("Back to live", () => go({ rev: "" })),
+    ]));
+    list.show([prefix, rev, parameters.search, start], (scope) => tree(parameters, () => parameters.key, scope));
+    for (const row of list.querySelectorAll("a.row")) row.ariaCurrent = Boolean(key) && row.key === key;
+    details.show([prefix, key, rev], (scope) => [key && valueCard(key, rev, scope), historyCard(prefix, key, scope)]);
+  }
+
+  fill(page, h(".stack",
+    h(".toolbar", crumbs, button("New key", () => editDialog(parameters.prefix ?? ""), ".primary")),
+    h(".card.toolbar.timeline", position, slider, moment),
+    h(".split", h("section.card", { ariaLabel: "Key tree" }, h(".head", search), list), details)));
+  const timer = setInterval(moveSlider, 250);
+  signal.addEventListener("abort", () => clearInterval(timer));
+  update(initial);
+  return update;
+}
