@@ -55,12 +55,16 @@ def run(server: Server, client: sync.Client, turns: Path, keys: int) -> None:
     """Fill the store, then print a table row for each operation."""
 
     def measure(name: str, operation: Callable[..., object], *arguments: object) -> None:
-        server.settle()
+        cpu = server.settle()
         longest_turn_ms(server, turns)
         heap, began = heap_mib(server), time.monotonic()
         operation(*arguments)
         seconds, turn = time.monotonic() - began, longest_turn_ms(server, turns)
-        print(f"| {name} | {seconds:.2f} | {turn:.0f} | {heap_mib(server) - heap:+.0f} |", flush=True)
+        cpu = server.cpu_seconds() - cpu
+        print(
+            f"| {name} | {seconds:.2f} | {cpu:.2f} | {turn:.0f} | {heap_mib(server) - heap:+.0f} |",
+            flush=True,
+        )
 
     def ctl(line: str) -> None:
         command = [str(Path(sys.executable).with_name("twistedetcdctl")), f"--endpoints={server.url('')}"]
@@ -75,7 +79,9 @@ def run(server: Server, client: sync.Client, turns: Path, keys: int) -> None:
         numbers = range(first, min(keys, first + PUTS_PER_TXN))
         client.txn([], [put(f"/p{number % PREFIXES}/{number:09}", VALUE) for number in numbers])
     revision = server.revision()
-    print("| Operation | Seconds | Longest reactor turn, ms | Heap growth, MiB |\n|---|--:|--:|--:|")
+    print(
+        "| Operation | Seconds | Server CPU, s | Longest turn, ms | Heap growth, MiB |\n|---|--:|--:|--:|--:|"
+    )
     measure("The console's first page of keys and history", first_page)
     measure("`du`", ctl, "du")
     measure("`history` of one key", ctl, "history /p0/000000000")

@@ -17,6 +17,8 @@ from threading import get_ident
 from typing import Any
 
 FILE_VARIABLE = "TURNS_FILE"
+CPU_VARIABLE = "TURNS_CPU_TIME"
+"""If not empty, iterations are measured in the reactor thread's CPU time, which suits a busy machine."""
 
 
 class TimedPoller:
@@ -68,7 +70,8 @@ def install() -> None:
 
     owner: Any = reactor
     system: Any = os
-    owner._poller = timed = TimedPoller(owner._poller)
+    seconds = time.thread_time if os.environ.get(CPU_VARIABLE) else time.perf_counter
+    owner._poller = timed = TimedPoller(owner._poller, seconds)
     system.fdatasync = timed.timed_sync(system.fdatasync)
     path = os.environ[FILE_VARIABLE]
 

@@ -167,6 +167,7 @@ class ConsoleTests(SynchronousTestCase):
         self.sees("151 deleted")
         self.screenshot("deleted")
         self.click("Revert to before")
+        self.sees("Revert /jobs/* to revision")
         for text in ("150 to restore", "needs 2 transactions", "1 key skipped: the lease has expired"):
             self.sees(text)
         self.screenshot("revert")
@@ -209,6 +210,9 @@ class ConsoleTests(SynchronousTestCase):
 
     def usage_and_leases(self):
         """Usage lists the largest prefix first and names users; a lease lists its keys."""
+        self.visit("keys")
+        self.click("Older")
+        self.sees("75 put")
         self.click("Dark theme")
         self.page.keyboard.press("3")
         expect(self.page.locator("td a")).to_have_text(["/odd/", "/jobs/", "/app/"])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING
@@ -143,6 +144,8 @@ class Inspection:
             if key.startswith(prefix) and key in self._readable:
                 if main not in found:
                     found[main] = RevisionChanges(revision=main, kv={"key": key})
+                elif not key.startswith(common := found[main].kv.key):
+                    found[main].kv.key = _common_prefix(common, key)
                 _count_change(found[main], version)
 
     def usage(self, prefix: bytes, depth: int, limit: int) -> Work[UsageResponse]:
@@ -250,6 +253,10 @@ def _child_prefix(key: bytes, prefix: bytes) -> bytes | None:
     """Return a key's next level under a prefix, if any.  A leading separator is not a level of its own."""
     at = key.find(SEPARATOR, len(prefix) + 1)
     return None if at < 0 else key[: at + 1]
+
+
+def _common_prefix(one: bytes, other: bytes) -> bytes:
+    return one[: bisect_left(range(len(one)), True, key=lambda at: not other.startswith(one[: at + 1]))]
 
 
 def _end_of(prefix: bytes) -> bytes:

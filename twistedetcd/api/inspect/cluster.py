@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, DeferredList, succeed
 from twistedetcd.api.calls import answer, method
 from twistedetcd.api.inspect.traffic import ClientTraffic, load_of
 from twistedetcd.cluster.members import Member
-from twistedetcd.errors import EtcdError, TooManyRequestsError
+from twistedetcd.errors import Code, EtcdError, TooManyRequestsError
 from twistedetcd.pb import inspect_pb2 as pb
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.grpc.calls import ServerCall
@@ -71,7 +71,7 @@ class ClusterInspectionAPI:
             )
             if responded:
                 row.MergeFromString(result)
-            else:
+            elif not _is_unsupported(result.value) or self._peers.active_since(member.id) is None:
                 row.error = result.getErrorMessage() or "no response"
         return self._with_header(response)
 
@@ -115,3 +115,7 @@ class ClusterInspectionAPI:
         timer = member.clock.callLater(SAMPLE_SECONDS, report)
         member.streams.add(abort, TOP, False)
         return sampled
+
+
+def _is_unsupported(error: BaseException) -> bool:
+    return isinstance(error, EtcdError) and error.code is Code.UNIMPLEMENTED

@@ -23,7 +23,7 @@ const TILES = [
   }),
   ({ overview: { members } }) => {
     const share = (member) => Math.max(0, int(member.used_bytes) / int(member.quota_bytes) || 0);
-    const fullest = members.filter((member) => !member.error).sort((a, b) => share(b) - share(a))[0] ?? {};
+    const fullest = members.filter((member) => member.quota_bytes).sort((a, b) => share(b) - share(a))[0] ?? {};
     const quota = `${number(100 * share(fullest))}% of the ${size(fullest.quota_bytes)} quota`;
     const detail = int(fullest.quota_bytes) > 0 ? [quota, bar(share(fullest))] : "No quota";
     return { title: "Space in use", value: size(fullest.used_bytes), detail, tone: share(fullest) > 0.8 && "warn" };
@@ -67,8 +67,8 @@ function chart({ title, scope, unit, point }, samples) {
   const values = samples.slice(1).map((sample, at) => point(samples[at], sample));
   const peak = Math.max(1, ...values), magnitude = 10 ** Math.floor(Math.log10(peak));
   const top = [2, 5, 10].find((step) => step * magnitude >= peak) * magnitude;
-  const x = (at) => 100 - (100 * (samples.at(-1).at - samples[at + 1].at)) / CHART_MS;
-  const points = values.map((value, at) => `${x(at)},${100 - (100 * value) / top}`).join(" ");
+  const x = (at) => 100 - (100 * (samples.at(-1).at - samples[at].at)) / CHART_MS;
+  const points = [...values.slice(0, 1), ...values].map((value, at) => `${x(at)},${100 - (100 * value) / top}`).join(" ");
   const plot = svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": title },
     svg("path", { d: "M0 0H100M0 50H100M0 100H100" }),
     svg("polygon", { points: points && `${x(0)},100 ${points} 100,100` }), svg("polyline", { points }));
@@ -85,7 +85,7 @@ function membersTable({ members, leader }) {
   return table(["Name", "Role", "ID", "Client URLs", "Lag (entries)", "In use", "On disk"], members.map((member) => [
     h("strong", member.name ?? "(not started)"), role(member),
     h("span.mono.muted", hexID(member.ID)), h("span.mono", member.client_urls?.join(", ")),
-    ...(member.error ? ["–", "–", "–"]
+    ...(!member.applied_index ? ["–", "–", "–"]
       : [number(newest - int(member.applied_index)), size(member.used_bytes), size(member.size_bytes)]),
   ]), 4);
 }

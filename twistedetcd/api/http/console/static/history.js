@@ -27,11 +27,13 @@ export function historyCard(prefix, key, signal) {
   }
 
   function prefixChange(change) {
-    const first = fromBase64(change.kv.key), others = int(change.puts) + int(change.deletes) - 1, before = change.revision - 1;
+    const common = fromBase64(change.kv?.key), before = change.revision - 1;
+    const isPrefix = int(change.puts) + int(change.deletes) > 1;
+    const href = isPrefix ? link("keys", { prefix: common }) : keyLink(common);
     return h(".change.toolbar", heading(change),
       change.puts && badge(`${number(change.puts)} put`), change.deletes && badge(`${number(change.deletes)} deleted`, "bad"),
-      h(".grow.name", h("a.mono", { href: keyLink(first) }, label(first.slice(prefix.length) || first)), others && " …"),
-      isRetained(before) && button("Revert to before…", () => revertDialog(prefix, true, before), ".small"));
+      h(".grow.name", h("a.mono", { href }, label(common), isPrefix && "*")),
+      isRetained(before) && button("Revert to before…", () => revertDialog(common, isPrefix, before), ".small"));
   }
 
   function render({ changes = [], next }) {
@@ -42,12 +44,18 @@ export function historyCard(prefix, key, signal) {
     }
     return [
       rows.length ? rows : empty(next ? `No changes back to revision ${int(next) + 1}` : "No retained changes"),
-      (newest || next) && h(".pager", newest && button("Newest", () => (newest = 0), ".small"),
-        next && button("Older", () => (newest = next), ".small")),
+      (newest || next) && h(".pager", newest && button("Newest", () => turnTo(0), ".small"),
+        next && button("Older", () => turnTo(next), ".small")),
     ];
+  }
+
+  function turnTo(rev) {
+    newest = rev;
+    list.reload();
   }
 
   const request = { key: btoa(key ?? prefix), is_prefix: !key, limit: PAGE };
   const load = () => call("inspect/changes", { ...request, revision: newest }, signal);
-  return card(key ? "History" : "History of this prefix", null, live(signal, { version: () => newest || revision(), load, render }));
+  const list = live(signal, { version: () => newest || revision(), load, render });
+  return card(key ? "History" : "History of this prefix", null, list);
 }

@@ -21,7 +21,7 @@ function tree({ prefix = "", rev, search = "", start = "" }, selected, signal) {
     load: () => call("inspect/browse", request, signal),
     render: ({ entries, next }) => [
       entries?.map(row) ?? (search ? empty("No matching keys", "Search matches key names and is case-sensitive.")
-        : empty("No keys here", "Deleted keys can be restored from the history.")),
+        : empty("No keys here", "Create one, or restore deleted keys from the history.")),
       (start || next) && h(".pager", start && h("a", { href: href({ start: "" }) }, "First page"),
         next && h("a", { href: href({ start: fromBase64(next) }) }, "Next page")),
     ],

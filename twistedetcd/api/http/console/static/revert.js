@@ -89,7 +89,7 @@ function preview({ writes, expired }) {
 }
 
 export function revertDialog(key, isPrefix, revision) {
-  dialog(`Revert ${key ? label(key, 60) : "all keys"} to revision ${revision}`, (close, signal) => {
+  dialog(`Revert ${key ? label(key, 60) + (isPrefix ? "*" : "") : "all keys"} to revision ${revision}`, (close, signal) => {
     const body = h("", empty("Comparing…")), progress = h("");
     function finish(...content) {
       fill(body, form(content, h("button", "Close"), close));

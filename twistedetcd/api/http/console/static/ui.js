@@ -60,13 +60,17 @@ export function breadcrumbs(prefix, hrefOf) {
 }
 
 /**
- * Return an element that shows render(await load()), and reloads whenever version() changes.
+ * Return an element that shows render(await load()), and reloads whenever version() changes or on reload().
  *
  * After a load it pauses for `backoff` times as long as that took, so an open tab costs the member little.
  */
 export function live(signal, { load, render, version = () => 0, backoff = 10, denied }) {
   const element = h(".live", h(".empty", "Loading…"));
-  let loaded, shown;
+  let loaded, shown, due = 0;
+  element.reload = () => {
+    [loaded, due] = [undefined, 0];
+    show(null, () => h(".empty", "Loading…"));
+  };
 
   function show(identity, content) {
     if (identity === shown) return;
@@ -83,17 +87,17 @@ export function live(signal, { load, render, version = () => 0, backoff = 10, de
     try {
       const data = await load();
       show(JSON.stringify({ ...data, header: null }), () => render(data));
-      await sleep(backoff * Math.max(0, performance.now() - began - 200));
+      if (loaded !== undefined) due = performance.now() + backoff * (performance.now() - began - 200);
     } catch (error) {
       show(error.message, () => (error.status === 403 ? empty("Permission denied", denied) : notice("bad", error.message)));
       if (error.isTransient) loaded = undefined;
-      await sleep(error.status === 403 ? 10000 : 1000);
+      due = performance.now() + (error.status === 403 ? 10000 : 1000);
     }
   }
 
   (async () => {
     while (!signal.aborted) {
-      if (loaded !== version() && !document.hidden) await refresh();
+      if (loaded !== version() && performance.now() >= due && !document.hidden) await refresh();
       await sleep(100);
     }
   })();

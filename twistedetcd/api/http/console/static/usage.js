@@ -30,19 +30,11 @@ const clients = ({ clients: rows = [], missing_members: missing }) => [
 ];
 
 export function usageView(page, { prefix = "" }, signal) {
-  const chart = h("");
-  let scope;
-  function measure() {
-    scope?.abort();
-    scope = new AbortController();
-    const load = () => call("inspect/usage", { prefix: btoa(prefix), limit: 20 }, scope.signal);
-    fill(chart, live(scope.signal, { load, render: space }));
-  }
-  signal.addEventListener("abort", () => scope.abort());
-  measure();
+  const load = () => call("inspect/usage", { prefix: btoa(prefix), limit: 20 }, signal);
+  const chart = live(signal, { load, render: space });
   fill(page, h(".stack",
     h(".toolbar", breadcrumbs(prefix, (path) => link("usage", { prefix: path }))),
-    card("Space by prefix", [h("a", { href: link("keys", { prefix }) }, "Browse keys"), button("Refresh", measure)], chart),
+    card("Space by prefix", [h("a", { href: link("keys", { prefix }) }, "Browse keys"), button("Refresh", chart.reload)], chart),
     card("Load by client", h("span.muted", "All members, sampled every second"), live(signal, {
       version: Date.now, backoff: 0, load: () => call("inspect/top", {}, signal), render: clients,
       denied: "Viewing clients requires the root role.",
