@@ -33,7 +33,7 @@ REACTORS := epoll poll select asyncio
 # How long each fuzzer runs.
 SECONDS ?= 60
 
-.PHONY: docs errors flags help run test test-long test-reactors check bench bench-raft fuzz fuzz-raft fuzz-disk simulate proto tools
+.PHONY: seaweedfs docs errors flags help run test test-long test-reactors check bench bench-raft fuzz fuzz-raft fuzz-disk simulate proto tools
 .DELETE_ON_ERROR:
 
 help:
@@ -64,7 +64,14 @@ test: check tools
 	$(BIN)/python -m twisted.trial $(if $(JOBS),--jobs=$(JOBS)) $(T)
 
 test-long: export INTEROP_LONG = 1
-test-long: test
+test-long: export PATH := $(PATH):$(abspath $(VENV))/seaweedfs/bin
+test-long: seaweedfs test
+
+# The S3 server for the backup tests, which are skipped without it.
+seaweedfs: | $(BIN)/python
+	@command -v weed >/dev/null || { command -v micromamba >/dev/null && \
+	    micromamba create --quiet --yes --prefix $(abspath $(VENV))/seaweedfs --override-channels -c conda-forge seaweedfs; \
+	} || echo 'Skipping the S3 tests: they need weed (SeaweedFS), or micromamba to install it.'
 
 test-reactors: $(VENV)/dev.stamp
 	@set -e; for reactor in $(REACTORS); do \

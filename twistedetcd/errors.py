@@ -712,6 +712,10 @@ class SnapshotImageError(MemberError):
     """A database snapshot is unusable.  The message gives the file, the page and the reason."""
 
 
+class BackupError(MemberError):
+    """A backup cannot be written or restored.  This never stops a running member."""
+
+
 class ConfigError(MemberError):
     """The configuration is invalid or has conflicting flags.  The process exits with status 1."""
 

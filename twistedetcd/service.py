@@ -18,6 +18,7 @@ from socket import socket
 from types import MappingProxyType
 from typing import IO, Any
 
+from prometheus_client.registry import Collector
 from twisted.application.service import MultiService, Service
 from twisted.internet.defer import Deferred, DeferredList, succeed
 from twisted.internet.interfaces import IListeningPort, IResolver
@@ -29,9 +30,12 @@ from twisted.web.resource import IResource, Resource
 from twistedetcd import __version__
 from twistedetcd.api.channel import InProcessChannel
 from twistedetcd.api.http.routes import peer_site
+from twistedetcd.api.metrics.backup import BackupCollector
 from twistedetcd.api.metrics.durations import CallTimes
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.auth.store import ROOT
+from twistedetcd.backup.service import BackupService
+from twistedetcd.backup.targets import open_target
 from twistedetcd.client.client import EtcdClient
 from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
@@ -57,7 +61,7 @@ from twistedetcd.startup.host import Host
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.startup.joining import enter, must_ask
 from twistedetcd.startup.registry import register, registry_dialer
-from twistedetcd.startup.services import ThreadPoolService, TracingService
+from twistedetcd.startup.services import ThreadPoolService, TracingService, run_detached
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.monotonic import steady
 
@@ -149,6 +153,7 @@ class EtcdService(MultiService):
         self._closers: list[Callable[[], object]] = []
         self._clients: dict[str, EtcdClient] = {}
         self._ports: ClientPorts | None = None
+        self._backups: BackupService | None = None
         self._reserved_ports: list[socket] = []
         self.ready: Deferred[None] = Deferred()
         self.on_waiting: Callable[[str], None] = lambda _: None
@@ -295,6 +300,7 @@ class EtcdService(MultiService):
             raise
 
     def _open(self, joined: JoinInfo | None) -> Deferred[None]:
+        target = open_target(self._config.backup_to) if self._config.backup_to else None
         convert_from_etcd(self._config)
         self._children.startService()  # each child now starts when it is added
         self._config, self._reserved_ports = with_free_ports(self._config)
@@ -348,10 +354,21 @@ class EtcdService(MultiService):
         if IHTTPCarrier.providedBy(transport):
             tokens = assembly.tokens if config.peer_transport in ETCD_COMPATIBLE else None
             transport.http = peer_site(member, clock, tokens)
-        self._ports = ClientPorts(clock, config, assembly, most, measured, self._own_methods, self._own_pages)
+        collectors: list[Collector] = [*measured]
+        if target is not None:
+            self._backups = BackupService(
+                member, assembly.raft_log, config, target, time.time, partial(run_detached, clock)
+            )
+            collectors.append(BackupCollector(self._backups))
+        self._ports = ClientPorts(
+            clock, config, assembly, most, collectors, self._own_methods, self._own_pages
+        )
         self._ports.setServiceParent(self._children)
         self.on_waiting("quorum")
-        return assembly.start()
+        started = assembly.start()
+        if self._backups is not None:
+            self._backups.startService()
+        return started
 
     def _audit_log(self) -> IO[str] | None:
         if not self._config.audit_log:
@@ -434,6 +451,8 @@ class EtcdService(MultiService):
                 await self._ports.disownServiceParent()
                 await self._member.stop()
             finally:
+                if self._backups is not None:
+                    await self._backups.stopService()
                 await self._close()
                 if self.ready.called:
                     self.ready = Deferred()
@@ -466,7 +485,7 @@ class EtcdService(MultiService):
     def _close(self) -> Any:
         """Close resources in reverse order of opening, then stop the child services."""
         self._close_clients()
-        self._member = None
+        self._member = self._backups = None
         while self._closers:
             try:
                 self._closers.pop()()

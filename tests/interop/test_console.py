@@ -35,7 +35,9 @@ class ConsoleTests(SynchronousTestCase):
 
         stack = ExitStack()
         self.addCleanup(stack.close)
-        self.members = Members(self.mktemp(), flags=["--enable-console", "--bcrypt-cost=4"], tls=False)
+        self.members = Members(
+            self.mktemp(), flags=["--enable-console", "--backup-to=backups", "--bcrypt-cost=4"], tls=False
+        )
         stack.callback(self.members.clean_up)
         self.members.start()
         self.leader = self.members.leader()
@@ -246,6 +248,7 @@ class ConsoleTests(SynchronousTestCase):
         self.visit("cluster")
         leader = self.page.get_by_role("region", name="Leader").locator("strong")
         self.sees("3 of 3")
+        self.sees("0 failures; last success")
         self.members.kill(self.leader)
         self.sees("2 of 3")
         names = {member.ID: member.name for member in self.client.members()}

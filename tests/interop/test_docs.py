@@ -9,6 +9,7 @@ import shutil
 import signal
 import subprocess
 import textwrap
+from itertools import takewhile
 from pathlib import Path
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
@@ -64,6 +65,10 @@ class ProcedureTests(SynchronousTestCase):
     def test_mutual_tls(self) -> None:
         """The generated certificates secure a cluster, which rejects clients without one."""
         self.check(self.page("tls.md"))
+
+    def test_disaster_drill(self) -> None:
+        """A deleted key is recovered from a continuous backup.  The page's later steps need other hosts."""
+        self.check(list(takewhile(lambda step: "10.0.0.1" not in step[0], self.page("backup.md"))))
 
     def test_aliases(self) -> None:
         """The alias ``etcd`` points to twistedetcd."""

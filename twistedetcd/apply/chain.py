@@ -13,9 +13,26 @@ from typing import Any
 
 from zope.interface import implementer
 
-from twistedetcd.interfaces import IApplier
+from twistedetcd.apply.alarmed import CappedApplier, CorruptApplier
+from twistedetcd.apply.auth import AuthApplier
+from twistedetcd.apply.permissions import Permissions
+from twistedetcd.auth.store import AuthStore
+from twistedetcd.cluster.alarms import CORRUPT, NOSPACE, Alarms
+from twistedetcd.interfaces import IApplier, ILessor
 
 Link = Callable[[IApplier], IApplier]
+
+
+def enforcing_links(alarms: Alarms, auth: AuthStore, lessor: ILessor) -> list[Link]:
+    """Return the interceptors that enforce the active alarms and authentication, outermost first."""
+    links: list[Link] = []
+    if alarms.is_active(CORRUPT):
+        links.append(CorruptApplier)
+    if alarms.is_active(NOSPACE):
+        links.append(CappedApplier)
+    if auth.enabled:
+        links.append(lambda following: AuthApplier(following, Permissions(auth, lessor)))
+    return links
 
 
 def chain(store: IApplier, links: Sequence[Link] = ()) -> IApplier:

@@ -14,6 +14,7 @@ from types import MappingProxyType
 from typing import Any
 from urllib.parse import urlsplit
 
+from twistedetcd.config.backup import parse_location
 from twistedetcd.config.kinds import checked_url
 from twistedetcd.config.retention import parse_retention
 from twistedetcd.config.tlschecks import check_tls
@@ -47,6 +48,7 @@ def check(fields: dict[str, Any], warnings: list[str]) -> None:
     check_tls(fields, warnings)
     _check_timing(fields["heartbeat_interval_ms"], fields["election_timeout_ms"])
     _check_logs(fields)
+    _check_backup(fields)
     for origin in fields["cors"]:
         if origin != "*" and not _ORIGIN.fullmatch(origin):
             raise ConfigError(f"--cors={origin}: must be * or scheme://host:port")
@@ -67,6 +69,15 @@ def check(fields: dict[str, Any], warnings: list[str]) -> None:
 
 
 _ORIGIN = re.compile(r"[a-z][a-z0-9+.-]*://[^/\s]+", re.IGNORECASE)
+
+
+def _check_backup(fields: Mapping[str, Any]) -> None:
+    if fields["backup_to"]:
+        parse_location(fields["backup_to"], "--backup-to")
+    if fields["backup_interval_seconds"] < 1:
+        raise ConfigError("--backup-interval must be at least 1s")
+    if fields["backup_keep"] < 1:
+        raise ConfigError("--backup-keep must be at least 1")
 
 
 def _check_logs(fields: Mapping[str, Any]) -> None:

@@ -26,6 +26,7 @@ from twistedetcd.config.kinds import (
     URLS,
     Kind,
     Value,
+    integer,
     one_of,
     parse_duration,
     parse_url,
@@ -491,6 +492,12 @@ SUPPORTED: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "quota-auto-disarm", BOOL, "false", "Clear the NOSPACE alarm once 10% of the quota is free."
             ),
             Flag(
+                "auto-defrag-threshold",
+                integer(0, 99),
+                "0",
+                "Defragment after a compaction if this percentage of the database is free; 0 disables it.",
+            ),
+            Flag(
                 "corrupt-check-time",
                 DURATION,
                 "0",
@@ -537,6 +544,13 @@ SUPPORTED: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
             Flag("compaction-batch-limit", INT, "0", "Revisions deleted per compaction batch.", zero="1000"),
             Flag(
                 "compaction-sleep-interval", DURATION, "0", "Pause between compaction batches.", zero="10ms"
+            ),
+        ),
+        "Backup": (
+            Flag("backup-to", STRING, "", "Directory or s3://bucket/prefix for continuous backups."),
+            Flag("backup-interval", DURATION, "6h", "Time between the snapshots of a continuous backup."),
+            Flag(
+                "backup-keep", UINT, "8", "Number of backup snapshots to keep, with the entries after them."
             ),
         ),
         "Features": (

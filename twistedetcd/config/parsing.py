@@ -168,6 +168,10 @@ class Config:
     distributed_tracing_sampling_rate: int = 0
     quota_backend_bytes: int = 0
     quota_auto_disarm: bool = False
+    auto_defrag_threshold: int = 0
+    backup_to: str = ""
+    backup_interval_seconds: float = 6 * 3600.0
+    backup_keep: int = 8
     bootstrap_defrag_threshold_megabytes: int = 0
     corrupt_check_time_seconds: float = 0.0
     compact_hash_check_time_seconds: float = 60.0

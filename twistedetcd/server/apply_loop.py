@@ -54,6 +54,7 @@ class ApplyLoop:
     Attributes:
         index: The index of the last applied entry.
         term: That entry's term.
+        on_committed: Called with each batch of entries before it is applied or queued.
         on_raft_entry: Called with each entry that holds no request, even if the backend has applied it.
         on_applied: Called after each batch of entries.
         on_caught_up: Called with index and term after the backlog was applied.
@@ -73,6 +74,7 @@ class ApplyLoop:
     ) -> None:
         self._late = late
         self._proposals = proposals
+        self.on_committed: list[Callable[[Sequence[Entry]], None]] = []
         self.on_raft_entry: list[Callable[[Entry], None]] = []
         self.on_applied: list[Callable[[], None]] = []
         self.on_caught_up: list[Callable[[int, int], None]] = []
@@ -123,6 +125,8 @@ class ApplyLoop:
 
         If this raises, the member must stop.
         """
+        for committed in self.on_committed:
+            committed(entries)
         if self._slow is None and not self._held:
             self._check_next(entries[0])
             self._apply(iter(entries))

@@ -23,15 +23,11 @@ from twistedetcd.api.rpc.watch import WatchOptions
 from twistedetcd.api.security.identity import Identity, Tokens
 from twistedetcd.api.security.passwords import Passwords
 from twistedetcd.api.security.tokens import SignedTokens, SimpleTokens
-from twistedetcd.apply.alarmed import CappedApplier, CorruptApplier
-from twistedetcd.apply.auth import AuthApplier
-from twistedetcd.apply.chain import Chain, Link
-from twistedetcd.apply.permissions import Permissions
+from twistedetcd.apply.chain import Chain, Link, enforcing_links
 from twistedetcd.apply.quota import QuotaApplier
 from twistedetcd.apply.request import Encoder
 from twistedetcd.apply.responses import Header
 from twistedetcd.apply.store import StoreApplier
-from twistedetcd.cluster.alarms import CORRUPT, NOSPACE
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.members import Cluster
 from twistedetcd.config import ETCD_VERSION, Config
@@ -72,6 +68,7 @@ from twistedetcd.server.request_latency import ApplyTimes, SlowRequestLog
 from twistedetcd.server.revision_times import ENTRIES_MAX, RECORD, RevisionSampler, RevisionTimes
 from twistedetcd.server.slices import CompactionQueue, Hashes, Slices
 from twistedetcd.server.storage.autocompaction import AutoCompaction, Retention
+from twistedetcd.server.storage.autodefrag import AutoDefragmentation
 from twistedetcd.server.storage.committer import Committer
 from twistedetcd.server.storage.defragmentation import Defragmentation
 from twistedetcd.server.storage.quota import Quota
@@ -101,6 +98,7 @@ class Assembly:
         turn: Schedules work for the end of a reactor turn.
         methods: The gRPC methods, by path.
         clients: The traffic counters by client.
+        raft_log: The log entries in memory; initially those recovered from the WAL.
         has_links: Whether any call interceptor is installed.
 
     Raises:
@@ -215,7 +213,7 @@ class Assembly:
 
     def _consensus(self, state: State, storage: Storage) -> Consensus:
         config, clock, disk, turn = self._config, self._host.clock, self.disk, self.turn
-        raft, raft_log = disk.raft(self._host.draw)
+        raft, self.raft_log = disk.raft(self._host.draw)
         applied = disk.mark.index, disk.mark.term
         late = SlowRequestLog(request_timeout_seconds(config), config.warning_unary_request_duration_seconds)
         times = ApplyTimes(clock.seconds, config.warning_apply_duration_seconds)
@@ -226,7 +224,7 @@ class Assembly:
         node = RaftNode(
             clock=clock,
             raft=raft,
-            storage=raft_log,
+            storage=self.raft_log,
             wal=disk.wal,
             tick_seconds=config.tick_seconds,
             apply=apply_loop.apply,
@@ -358,6 +356,8 @@ class Assembly:
             periodic.append(
                 AutoCompaction(clock, retention, lambda: state.store.revision, intake.propose_as_leader)
             )
+        if config.auto_defrag_threshold:
+            periodic.append(AutoDefragmentation(clock, config.auto_defrag_threshold, state.pending, storage))
         return Controllers(
             leases=Leases(
                 clock, self.disk.lessor, context, election_seconds, request_timeout_seconds(config)
@@ -489,13 +489,7 @@ class Assembly:
     def _links(self, quota: Quota) -> list[Link]:
         """Return the appliers that wrap the store's, outermost first."""
         disk = self.disk
-        links: list[Link] = []
-        if disk.alarms.is_active(CORRUPT):
-            links.append(CorruptApplier)
-        if disk.alarms.is_active(NOSPACE):
-            links.append(CappedApplier)
-        if disk.auth.enabled:
-            links.append(lambda following: AuthApplier(following, Permissions(disk.auth, disk.lessor)))
+        links = enforcing_links(disk.alarms, disk.auth, disk.lessor)
         if quota.near:
             links.append(lambda following: QuotaApplier(following, quota.spend))
         return [*links, *self._appliers.before_store(disk.cluster.appliers)]

@@ -10,10 +10,25 @@ from typing import Any
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThreadPool
+from twisted.python.failure import Failure
 from twisted.python.threadpool import ThreadPool
 
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
+
+
+def run_detached(reactor: Any, work: Callable[[], Any]) -> Deferred[Any]:
+    """Run work that may hang in a thread that no shutdown waits for.  Cancelling discards its result."""
+    done: Deferred[Any] = Deferred()
+
+    def run() -> None:
+        try:
+            reactor.callFromThread(done.callback, work())
+        except Exception:
+            reactor.callFromThread(done.errback, Failure())
+
+    Thread(target=run, name="twistedetcd detached", daemon=True).start()
+    return done
 
 
 class ThreadPoolService(Service):

@@ -8,8 +8,7 @@ import shlex
 import shutil
 from base64 import b64encode
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -19,7 +18,8 @@ from twistedetcd.cli.ctl.display import text
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import CommandError, bad_arguments
 from twistedetcd.cli.flags import SWITCH, TEXT, UINT, Flag
-from twistedetcd.cli.numbers import parse_duration, parse_int, quoted
+from twistedetcd.cli.moments import parse_moment
+from twistedetcd.cli.numbers import quoted
 from twistedetcd.cli.printing import human, table
 from twistedetcd.client.inspection import USAGE_SECONDS, Difference, InspectionClient, Moment, RevertPlan
 from twistedetcd.client.txn import prefix
@@ -54,15 +54,7 @@ def _keys(invocation: Invocation) -> tuple[bytes, bytes | None]:
 
 
 def _moment(invocation: Invocation, flag: str) -> Moment:
-    given = invocation.flags[flag]
-    with suppress(ValueError, OverflowError):
-        if given.isdecimal():
-            return parse_int(given, allowed=range(1, 2**63))
-        if given[:1].isdecimal() and given.endswith(("h", "m", "s")):
-            return timedelta(seconds=parse_duration(given))
-        return datetime.fromisoformat(given).astimezone()
-    expected = f"--{flag} needs a revision (42), an age (5m) or a timestamp (2026-03-01T12:00:00Z)"
-    raise bad_arguments(f"{expected}, not {quoted(given)}" if given else expected)
+    return parse_moment(invocation.flags[flag], flag)
 
 
 def _shown(invocation: Invocation, data: bytes) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 from collections.abc import Mapping, Sequence
@@ -12,8 +13,10 @@ from twistedetcd.cli.commands import Command, Tool
 from twistedetcd.cli.completion import standard_commands
 from twistedetcd.cli.errors import bad_arguments
 from twistedetcd.cli.flags import TEXT, Flag, Kind
+from twistedetcd.cli.printing import table
 from twistedetcd.cli.progress import progress
 from twistedetcd.cli.utl import logs
+from twistedetcd.cli.utl.backups import Backups, Range, parse_goal
 from twistedetcd.cli.utl.convert import OLDEST, convert, defragment, export, import_member, migrate
 from twistedetcd.cli.utl.live_import import Access, move
 from twistedetcd.cli.utl.printing import hash_text, status_text
@@ -61,8 +64,6 @@ def _status(arguments: Arguments) -> str:
 
 def _restore(arguments: Arguments) -> None:
     path, flags = arguments.only_word(), arguments.flags
-    if bool(flags["bump-revision"]) != flags["mark-compacted"]:
-        raise bad_arguments("--mark-compacted required if --revision-bump > 0")
     wanted = _restoration(flags)
     cluster = restore(path, wanted, progress())
     for member in cluster.members:
@@ -72,6 +73,8 @@ def _restore(arguments: Arguments) -> None:
 
 
 def _restoration(flags: Mapping[str, Any]) -> Restoration:
+    if bool(flags.get("bump-revision")) != bool(flags.get("mark-compacted")):
+        raise bad_arguments("--mark-compacted required if --revision-bump > 0")
     return Restoration(
         data_dir=flags["data-dir"] or f"{flags['name']}.etcd",
         wal_dir=flags["wal-dir"],
@@ -83,6 +86,36 @@ def _restoration(flags: Mapping[str, Any]) -> Restoration:
         skip_hash_check=flags.get("skip-hash-check", False),
         bump_revision=flags.get("bump-revision", 0),
     )
+
+
+def _backups(arguments: Arguments) -> Backups:
+    return Backups(arguments.only_word(), arguments.flags["timeline"], arguments.notice, progress())
+
+
+def _backup_list(arguments: Arguments) -> str:
+    form = arguments.flags["write-out"]
+    if form not in ("simple", "table", "json"):
+        raise bad_arguments("backup list supports the output formats simple, table and json")
+    ranges = _backups(arguments).ranges()
+    if form == "json":
+        return json.dumps([one._asdict() for one in ranges], separators=(",", ":"))
+    return table(Range._fields, [list(map(str, one)) for one in ranges])
+
+
+def _backup_verify(arguments: Arguments) -> None:
+    _backups(arguments).verify(print)
+
+
+def _backup_restore(arguments: Arguments) -> None:
+    flags = arguments.flags
+    goal, wanted = parse_goal(flags["to"]), _restoration(flags)
+    if not flags["output"]:
+        _backups(arguments).restore(goal, wanted)
+        return
+    for flag in _RESTORE:
+        if flags[flag.name] != flag.initial and flag.name != "skip-hash-check":
+            raise bad_arguments(f"--{flag.name} cannot be used with --output; pass it to snapshot restore")
+    _backups(arguments).export(goal, flags["output"], not wanted.skip_hash_check)
 
 
 def _hash(arguments: Arguments) -> str:
@@ -174,7 +207,7 @@ _DATA_DIR = Flag("data-dir", TEXT, "", "Data directory of a stopped member (requ
 _TARGET = Flag("target-version", TEXT, "", "Storage version to set, such as 3.5 (required)")
 _TO = Flag("to", TEXT, "", "New backend, in the syntax of the server's --backend, or etcd (required)")
 REQUIRED = (_DATA_DIR, _TARGET, _TO)
-FORMATTED = ("snapshot status", "hashkv")
+FORMATTED = ("snapshot status", "hashkv", "backup list")
 """The commands that support ``--write-out``."""
 _NEW_MEMBER = (
     Flag("data-dir", TEXT, "", "Data directory to create; NAME.etcd if empty"),
@@ -185,6 +218,14 @@ _NEW_MEMBER = (
     Flag("initial-advertise-peer-urls", TEXT, _PEER_URL, "URLs at which peers reach the new member"),
     Flag("backend", TEXT, "lmdb", "Storage backend, in the syntax of the server's --backend"),
 )
+_RESTORE = (
+    *_NEW_MEMBER,
+    Flag("skip-hash-check", _SWITCH, "false", "Accept a file whose SHA-256 is missing or wrong"),
+    Flag("bump-revision", _UINT, "0", "Add this number to the revision; needs --mark-compacted"),
+    Flag("mark-compacted", _SWITCH, "false", "Compact at the new revision; needs --bump-revision"),
+    Flag("initial-memory-map-size", _UINT, "0", "Ignored; accepted for compatibility with etcdutl"),
+)
+_TIMELINE = Flag("timeline", TEXT, "", "ID of the timeline to use, as shown by backup list")
 
 COMMANDS = (
     Command("snapshot", "<subcommand>", "Inspect and restore snapshot files"),
@@ -200,14 +241,38 @@ COMMANDS = (
         "<file>",
         "Create a member of a new cluster from a snapshot",
         _restore,
-        (
-            *_NEW_MEMBER,
-            Flag("skip-hash-check", _SWITCH, "false", "Accept a file whose SHA-256 is missing or wrong"),
-            Flag("bump-revision", _UINT, "0", "Add this number to the revision; needs --mark-compacted"),
-            Flag("mark-compacted", _SWITCH, "false", "Compact at the new revision; needs --bump-revision"),
-            Flag("initial-memory-map-size", _UINT, "0", "Ignored; accepted for compatibility with etcdutl"),
-        ),
+        _RESTORE,
         example="snapshot restore backup.db --data-dir=m1.etcd",
+    ),
+    Command("backup", "<subcommand>", "Inspect and restore the continuous backups of --backup-to"),
+    Command(
+        "backup list",
+        "<source>",
+        "Show the restorable ranges",
+        _backup_list,
+        (_TIMELINE,),
+        example="backup list s3://bucket/prefix",
+    ),
+    Command(
+        "backup verify",
+        "<source>",
+        "Replay the backups and compare hashes",
+        _backup_verify,
+        (_TIMELINE,),
+        example="backup verify /mnt/backups",
+    ),
+    Command(
+        "backup restore",
+        "<source>",
+        "Restore the state at a revision or time",
+        _backup_restore,
+        (
+            Flag("to", TEXT, "", "Revision (42), age (5m) or timestamp; the latest state if empty"),
+            _TIMELINE,
+            Flag("output", TEXT, "", "Write this snapshot file instead of a data directory"),
+            *_RESTORE,
+        ),
+        example="backup restore /mnt/backups --to=2026-03-01T12:00:00Z --data-dir=m1.etcd",
     ),
     Command(
         "hashkv",

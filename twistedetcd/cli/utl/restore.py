@@ -83,14 +83,14 @@ def restore(
         MemberError: The snapshot is unusable, the settings conflict, or the directory is not empty.
         OSError: Disk I/O failed.
     """
-    membership = _membership(wanted)  # Bad flags are reported before any file is touched.
+    membership = membership_of(wanted)  # Bad flags are reported before any file is touched.
     check_there(path)
     with new_member(wanted.data_dir, wanted.wal_dir) as member:
         restore_into(member, path, wanted, progress, then)
     return membership
 
 
-def _membership(wanted: Restoration) -> JoinInfo:
+def membership_of(wanted: Restoration) -> JoinInfo:
     """Return the initial membership that the flags describe, or raise `MemberError` if they conflict."""
     flags = ("name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")
     given = [f"--{flag}={getattr(wanted, flag.replace('-', '_'))}" for flag in flags]
@@ -101,7 +101,7 @@ def restore_into(
     member: NewMember, path: str, wanted: Restoration, progress: Progress, then: Callable[[IBackend], None]
 ) -> None:
     """Restore a snapshot into a staged member; the other arguments are those of `restore`."""
-    membership = _membership(wanted)
+    membership = membership_of(wanted)
     if not wanted.skip_hash_check:
         check_digest(path)
     backend = member.fill(wanted.backend, path, progress)

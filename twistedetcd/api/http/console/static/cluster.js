@@ -1,7 +1,7 @@
 // The cluster view: status tiles, live charts and the members.
 
 import { metrics, state } from "./api.js";
-import { hexID, int, number, size } from "./format.js";
+import { count, hexID, int, number, size, time } from "./format.js";
 import { badge, bar, card, fill, h, live, table } from "./ui.js";
 
 const CHART_MS = 60000;
@@ -34,6 +34,16 @@ const TILES = [
     detail: alarms ? `On ${alarms.map((one) => nameOf(overview, one.memberID)).join(", ")}` : "No space or corruption alarm",
     tone: alarms && "bad",
   }),
+  ({ metrics }) => {
+    const [success, lag, failures] = ["last_success_timestamp_seconds", "archive_lag_seconds", "failures_total"]
+      .map((name) => metrics.get(`twistedetcd_backup_${name}`));
+    return lag === undefined ? null : {
+      title: "Backup of this member",
+      value: !success ? "None yet" : lag ? `${number(Math.ceil(lag))} s behind` : "Up to date",
+      detail: `${count(failures, "failure")}; last success ${success ? time(1000 * success) : "never"}`,
+      tone: lag > 60 ? "bad" : (lag > 10 || !success) && "warn",
+    };
+  },
 ];
 
 // Each chart computes a point from two consecutive samples.

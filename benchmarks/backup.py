@@ -1,0 +1,94 @@
+"""``python -m benchmarks.backup``: measure the cost of archiving, or the duration of a large restore."""
+
+from __future__ import annotations
+
+import argparse
+import shlex
+import sys
+import time
+from pathlib import Path
+from random import randbytes
+from statistics import median
+from tempfile import TemporaryDirectory
+
+from benchmarks.messages import key
+from benchmarks.processes import BenchError, Children
+from benchmarks.programs import our_program
+from benchmarks.servers import Server, start
+from twistedetcd.pb.rpc_pb2 import PutRequest
+
+PUT = b"/etcdserverpb.KV/Put"
+BATCH = 50_000
+ROUNDS = 15
+SNAPSHOT_KEYS, SNAPSHOT_VALUE_BYTES = 800_000, 1200
+ENTRIES = 1_000_000
+_BIN = Path(sys.executable).parent
+
+
+def put_batch(server: Server, first: int = 0, value_bytes: int = 256) -> tuple[float, float]:
+    """Put `BATCH` keys with values that compress to half; return elapsed and server CPU seconds."""
+    requests = [
+        PutRequest(key=key(number), value=randbytes(value_bytes // 2).hex().encode()).SerializeToString()
+        for number in range(first, first + BATCH)
+    ]
+    cpu = server.cpu_seconds()
+    responses = server.client.call_each(PUT, requests, 500)
+    next(responses)  # all requests are framed by now
+    began = time.perf_counter()
+    list(responses)
+    return time.perf_counter() - began, server.settle() - cpu
+
+
+def start_with_backups(children: Children, home: Path) -> Server:
+    """Start a member that backs up to ``home``, and wait for its first snapshot."""
+    command = shlex.join([str(_BIN / "twistedetcd"), f"--backup-to={home / 'backups'}"])
+    server, deadline = start(children, our_program(command), home), time.monotonic() + 600
+    while not any(home.glob("backups/**/*.sha256")):
+        if time.monotonic() > deadline:
+            raise BenchError("The member took no snapshot.")
+        time.sleep(0.2)
+    return server
+
+
+def archive(children: Children, home: Path) -> None:
+    """Alternate between members without and with backups, and print the medians."""
+    plain, archiving = start(children, our_program(""), home / "plain"), start_with_backups(children, home)
+    rounds = [(put_batch(plain), put_batch(archiving)) for _ in range(ROUNDS)]
+    for at, name in enumerate(("elapsed time", "server CPU time")):
+        base = median(off[at] for off, _ in rounds) / BATCH * 1e6
+        extra = sorted(on[at] / off[at] - 1 for off, on in rounds)
+        print(f"{name}: {base:.1f} µs per put, {median(extra):+.1%} ({extra[0]:+.0%} to {extra[-1]:+.0%})")
+
+
+def restore(children: Children, home: Path) -> None:
+    """Back up a large store and `ENTRIES` further puts, then time their restore."""
+    server = start(children, our_program(""), home)
+    for first in range(0, SNAPSHOT_KEYS, BATCH):
+        put_batch(server, first, SNAPSHOT_VALUE_BYTES)
+    children.end(server.pid)
+    server = start_with_backups(children, home)
+    for first in range(0, ENTRIES, BATCH):
+        put_batch(server, first)
+    revision = server.revision()
+    children.end(server.pid)
+    [snapshot] = home.glob("backups/**/*.db")
+    command = [_BIN / "twistedetcdutl", "backup", "restore", home / "backups", "--data-dir", home / "new"]
+    began = time.perf_counter()
+    [done] = children.finish([children.spawn(list(map(str, command)))])
+    if f"restored revision {revision} " not in done.text:
+        raise BenchError(done.text)
+    size = snapshot.stat().st_size / 1e9
+    print(f"{size:.2f} GB and {ENTRIES:,} entries: {done.at - began:.0f} s, {done.cpu_seconds:.0f} s of CPU")
+
+
+def main() -> None:
+    """Run the selected benchmark in a temporary directory."""
+    benchmarks = {"archive": archive, "restore": restore}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("benchmark", choices=benchmarks)
+    with TemporaryDirectory() as directory, Children() as children:
+        benchmarks[parser.parse_args().benchmark](children, Path(directory))
+
+
+if __name__ == "__main__":
+    main()

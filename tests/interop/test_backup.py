@@ -1,0 +1,285 @@
+"""Continuous backups of real members, to a directory and to SeaweedFS on loopback."""
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import subprocess
+from io import BytesIO
+from pathlib import Path
+from random import Random
+from signal import SIGKILL, SIGTERM
+from tempfile import TemporaryDirectory
+from unittest.mock import patch
+from urllib.request import urlopen
+
+from twisted.trial.unittest import SkipTest, SynchronousTestCase
+
+from tests.backup.case import ranges, utl
+from tests.interop.clusters import ClusterCase
+from tests.interop.servers import (
+    ENVIRONMENT,
+    free_ports,
+    if_long,
+    our_server,
+    reference_server,
+    reference_tool,
+    run,
+    wait_until,
+)
+from twistedetcd.backup.targets import open_target
+from twistedetcd.cli.utl.stores import store_at
+from twistedetcd.mvcc.pending import Pending
+from twistedetcd.mvcc.store import Store
+from twistedetcd.pb import rpc_pb2 as pb
+from twistedetcd.pb.kv_pb2 import KeyValue
+from twistedetcd.schema import AUTH_USERS, LEASE
+from twistedetcd.util.work import finish
+
+KEY_ID, SECRET = "dummy-key-id", "dummy-secret"
+
+
+def call(server, method, request):
+    return server.call(f"/etcdserverpb.{method}", request)
+
+
+def put(server, value=b"value"):
+    return call(server, "KV/Put", pb.PutRequest(key=b"key", value=value)).header.revision
+
+
+def metric(server, name):
+    with urlopen(f"http://{server.endpoint}/metrics") as response:
+        return float(re.search(rf"^\w*{name} (.*)", response.read().decode(), re.MULTILINE)[1])
+
+
+def wait_for_log(server, text):
+    wait_until(lambda: text in server.log.read_text(), text, server.log, 90)
+
+
+def served_state(server):
+    """Return a server's revision, keys, leases and users."""
+    keys = call(server, "KV/Range", pb.RangeRequest(key=b"a", range_end=b"z"))
+    leases = call(server, "Lease/LeaseLeases", pb.LeaseLeasesRequest()).leases
+    users = call(server, "Auth/UserList", pb.AuthUserListRequest()).users
+    return keys.header.revision, list(keys.kvs), sorted(one.ID for one in leases), list(users)
+
+
+def stored_state(path):
+    """Return the same for a snapshot file."""
+    with store_at(path) as found, contextlib.closing(Pending(found.backend)) as pending:
+        store = Store(pending)
+        finish(store.restore())
+        return (
+            store.revision,
+            list(map(KeyValue.FromString, store.range(b"a", b"z")[0])),
+            [int.from_bytes(key) for key, _ in pending.range(LEASE, b"", None)],
+            [key.decode() for key, _ in pending.range(AUTH_USERS, b"", None)],
+        )
+
+
+def random_change(random, leases, users):
+    key, lease, user = b"k%d" % random.randrange(20), random.randrange(1, 5), f"u{random.randrange(4)}"
+    write = pb.PutRequest(key=key, value=random.randbytes(50), lease=random.choice([0, *leases]))
+    delete = pb.DeleteRangeRequest(key=key, range_end=key + b"5")
+    txn = pb.TxnRequest(
+        compare=[{"key": key, "version": 0}],
+        success=[{"request_put": write}],
+        failure=[{"request_delete_range": delete}],
+    )
+    changes = [("KV/Put", write)] * 3 + [("KV/DeleteRange", delete), ("KV/Txn", txn)]
+    if lease in leases:
+        changes.append(("Lease/LeaseRevoke", pb.LeaseRevokeRequest(ID=lease)))
+    else:
+        changes.append(("Lease/LeaseGrant", pb.LeaseGrantRequest(ID=lease, TTL=3600)))
+    if user in users:
+        changes.append(("Auth/UserDelete", pb.AuthUserDeleteRequest(name=user)))
+    else:
+        changes.append(("Auth/UserAdd", pb.AuthUserAddRequest(name=user, options={"no_password": True})))
+    return random.choice(changes)
+
+
+class AnyTarget:
+    """The tests for every kind of ``source``."""
+
+    def server(self, make=our_server):
+        server = make(self.mktemp())
+        self.addCleanup(server.clean_up)
+        return server
+
+    def restore(self, *flags):
+        path = self.mktemp()
+        utl("backup", "restore", self.source, "--output", path, *flags)
+        return path
+
+    def test_random_revisions(self):
+        """Despite crashes and compactions, revisions are restored exactly, and etcd starts from them."""
+        random, server, states = Random(1), self.server(), {}
+        for life, signal in enumerate((SIGKILL, SIGTERM, SIGKILL, SIGKILL, SIGTERM)):
+            interval = "1s" if life == 2 else "1h"
+            server.start(f"--backup-to={self.source}", f"--backup-interval={interval}", "--backup-keep=99")
+            if life in (0, 2):
+                wait_for_log(server, "saved backup snapshot")
+            for step in range(60):
+                revision, _, leases, users = state = served_state(server)
+                states.setdefault(revision, state)
+                call(server, *random_change(random, leases, users))
+                if step == 30:
+                    call(server, "KV/Compact", pb.CompactionRequest(revision=revision - random.randrange(5)))
+            server.stop(signal)
+            self.assertNotRegex(server.log.read_text(), "Traceback|backup failed")
+        self.assertEqual(1, len(ranges(self.source)))
+        utl("backup", "verify", self.source)
+        for revision in random.sample(sorted(states), 20):
+            path = self.restore(f"--to={revision}")
+            self.assertEqual(states[revision], stored_state(path))
+        target, full = open_target(self.source), Path(self.mktemp())
+        full.write_bytes(
+            b"".join(target.read(max(name for name in target.names("") if name.endswith(".db"))))
+        )
+        run(reference_tool("etcdutl"), "snapshot", "restore", str(full), f"--data-dir={self.mktemp()}")
+        etcd = self.server(reference_server)
+        flags = [
+            f"--{name}={etcd.flag(name)}"
+            for name in ("name", "data-dir", "initial-cluster", "initial-advertise-peer-urls")
+        ]
+        run(reference_tool("etcdutl"), "snapshot", "restore", path, *flags)
+        self.assertEqual(states[revision], served_state(etcd.start()))
+
+
+class DirectoryTests(AnyTarget, ClusterCase):
+    def setUp(self):
+        self.source = os.path.abspath(self.mktemp())
+
+    def test_auto_defragmentation(self):
+        """A compaction shrinks the database file, while backups continue."""
+        server = self.server().start("--auto-defrag-threshold=50", f"--backup-to={self.source}")
+        revisions = [put(server, bytes(1 << 20)) for _ in range(34)]
+        wait_for_log(server, "saved backup snapshot")
+        wait_until(lambda: metric(server, "mvcc_db_total_size_in_bytes") > 33 << 20, "a commit")
+        call(server, "KV/Compact", pb.CompactionRequest(revision=revisions[-1]))
+        wait_for_log(server, "finished defragmenting")
+        self.assertLess(metric(server, "mvcc_db_total_size_in_bytes"), 4 << 20)
+        self.assertGreater(metric(server, "backup_last_success_timestamp_seconds"), 0)
+        self.assertEqual(0, metric(server, "backup_failures_total"))
+
+    @if_long
+    def test_learner(self):
+        """Members share a target.  A learner that catches up from the leader's snapshot takes a new one."""
+        members = self.found(["m1"], [f"--backup-to={self.source}", "--snapshot-count=50"])
+        members.start()
+        leader, learner = members["m1"], members.add("m2", learner=True)
+        wait_for_log(leader, "saved backup snapshot")
+        for _ in range(2):
+            for _ in range(300):
+                put(leader)
+            members.stop("m1")  # discards the entries that it has queued for the learner
+            members.start("m1")
+            members.start("m2")
+            self.assertIn("applying snapshot", learner.log.read_text())
+            wait_for_log(learner, "saved backup snapshot")
+            put(leader)
+            wait_until(lambda: members.status("m2").header.revision == served_state(leader)[0], "the learner")
+            members.stop("m2")
+        state = served_state(leader)
+        members.stop("m1")
+        found = ranges(self.source)
+        self.assertEqual((3, 2), (len(found), len({one["member"] for one in found})))
+        for one in found:
+            self.assertEqual(state, stored_state(self.restore("--timeline", one["timeline"])))
+        utl("backup", "verify", self.source)
+
+
+@if_long
+class S3Tests(AnyTarget, SynchronousTestCase):
+    source = "s3://backups/some/prefix"
+
+    def setUp(self):
+        if shutil.which("weed") is None:
+            raise SkipTest("needs weed (SeaweedFS), which `make test-long` installs with micromamba")
+        self.home = Path(self.enterContext(TemporaryDirectory()))
+        names = [
+            f"{part}.port{kind}" for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")
+        ]
+        self.ports = dict(zip(names, free_ports(len(names)), strict=True))
+        settings = {
+            "AWS_ENDPOINT_URL": f"http://127.0.0.1:{self.ports['s3.port']}",
+            "AWS_ACCESS_KEY_ID": KEY_ID,
+            "AWS_SECRET_ACCESS_KEY": SECRET,
+            "AWS_EC2_METADATA_DISABLED": "true",
+            "AWS_CONFIG_FILE": os.devnull,
+            "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
+        }
+        for environment in (os.environ, ENVIRONMENT):
+            kept = {
+                name: value for name, value in environment.items() if not re.search("(?i)^aws_|_proxy$", name)
+            }
+            self.enterContext(patch.dict(environment, kept | settings, clear=True))
+        identity = {
+            "name": "test",
+            "credentials": [{"accessKey": KEY_ID, "secretKey": SECRET}],
+            "actions": ["Admin"],
+        }
+        (self.home / "s3.json").write_text(json.dumps({"identities": [identity]}))
+        self.start_s3()
+
+    def start_s3(self):
+        import boto3
+        from botocore.exceptions import BotoCoreError, ClientError
+
+        flags = ["-s3", "-s3.config=s3.json", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"]
+        flags += ["-master.telemetry=false", "-master.volumeSizeLimitMB=64", "-volume.max=100"]
+        flags += ["-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"]
+        flags += ["-volume.preStopSeconds=0", *(f"-{name}={port}" for name, port in self.ports.items())]
+        with (self.home / "log").open("ab") as log:
+            self.weed = subprocess.Popen(["weed", "server", *flags], cwd=self.home, stdout=log, stderr=log)
+        self.addCleanup(self.stop_s3)
+        client = boto3.Session().client("s3", endpoint_url=os.environ["AWS_ENDPOINT_URL"])
+
+        def is_ready():
+            self.assertIsNone(self.weed.poll(), (self.home / "log").read_text())
+            with contextlib.suppress(BotoCoreError, ClientError):
+                if not client.list_buckets().get("Buckets"):
+                    client.create_bucket(Bucket="backups")
+                return client.put_object(Bucket="backups", Key="probe", Body=b"probe")
+
+        wait_until(is_ready, "SeaweedFS", self.home / "log", 90)
+
+    def stop_s3(self):
+        self.weed.kill()
+        self.weed.wait()
+
+    def test_outage(self):
+        """Writes continue during an outage, and are archived after it.  The log has no credentials."""
+        server = self.server().start(f"--backup-to={self.source}", "--log-level=debug")
+        wait_for_log(server, "saved backup snapshot")
+        self.stop_s3()
+        put(server, b"during")
+        state = served_state(server)
+        wait_for_log(server, "backup failed; retrying")
+        put(server, b"later")
+        self.assertGreater(metric(server, "backup_failures_total"), 0)
+        self.assertGreater(metric(server, "backup_archive_lag_seconds"), 0)
+        self.start_s3()
+        wait_until(lambda: metric(server, "backup_archive_lag_seconds") == 0, "the archive", server.log)
+        self.assertEqual(state, stored_state(self.restore("--to=2")))
+        self.assertEqual(served_state(server), stored_state(self.restore()))
+        self.assertNotRegex(server.log.read_text(), f"{KEY_ID}|{SECRET}")
+
+    def test_large(self):
+        """A multipart snapshot beyond the first 1,000 objects is restored, but not with a wrong secret."""
+        target = open_target(self.source)
+        for number in range(1010):
+            target.write(f"0/{number}", BytesIO())
+        server = self.server().start()
+        for _ in range(20):
+            put(server, bytes(1 << 20))
+        server.stop()
+        wait_for_log(server.start(f"--backup-to={self.source}"), "saved backup snapshot")
+        self.assertEqual(served_state(server), stored_state(self.restore()))
+        target.delete("0/0")
+        self.assertRaises(FileNotFoundError, list, target.read("0/0"))
+        self.assertEqual(1009, len(list(target.names("0/"))))
+        os.environ["AWS_SECRET_ACCESS_KEY"] = "wrong"
+        errors = utl("backup", "list", self.source, succeeds=False)
+        self.assertEqual(f"Error: {self.source}/: S3 request failed with SignatureDoesNotMatch\n", errors)

@@ -1,0 +1,39 @@
+"""The metrics of continuous backups, exported only with ``--backup-to``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from prometheus_client.core import Metric
+from prometheus_client.registry import Collector
+
+from twistedetcd.api.metrics.families import counter, gauge
+from twistedetcd.backup.service import BackupService
+
+
+class BackupCollector(Collector):
+    """Collects the status of a `BackupService`."""
+
+    def __init__(self, backups: BackupService) -> None:
+        self._backups = backups
+
+    def collect(self) -> Iterator[Metric]:
+        status = self._backups.status()
+        yield gauge(
+            "twistedetcd_backup_last_success_timestamp_seconds",
+            "Unix time of the last upload of entries or of a snapshot.",
+            status.last_success_time,
+        )
+        yield gauge(
+            "twistedetcd_backup_last_snapshot_timestamp_seconds",
+            "Unix time of the newest verified snapshot; 0 if there is none.",
+            status.last_snapshot_time,
+        )
+        yield gauge(
+            "twistedetcd_backup_archive_lag_seconds",
+            "Age of the oldest committed entry that the backup does not cover yet.",
+            status.lag_seconds,
+        )
+        yield counter(
+            "twistedetcd_backup_failures_total", "Failed or overdue backup operations.", status.failures
+        )

@@ -1,0 +1,182 @@
+"""Applies archived entries to a restored database snapshot, with the appliers that a member uses."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from math import inf
+from typing import Any, NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from twistedetcd.apply.chain import Chain, Link, enforcing_links
+from twistedetcd.apply.request import decode
+from twistedetcd.apply.responses import Header
+from twistedetcd.apply.store import StoreApplier
+from twistedetcd.auth.store import AuthStore
+from twistedetcd.backup.catalog import SegmentFile, SnapshotFile, Timeline
+from twistedetcd.cluster.alarms import Alarms
+from twistedetcd.cluster.members import Cluster
+from twistedetcd.errors import BackupError, EtcdError
+from twistedetcd.interfaces import IBackend
+from twistedetcd.lease.lessor import Lessor
+from twistedetcd.mvcc.pending import Pending
+from twistedetcd.mvcc.store import Store
+from twistedetcd.raft.types import Entry
+from twistedetcd.server.bootstrap import AppliedMark
+from twistedetcd.util.work import finish
+
+COMPACT_EVERY = 500_000
+"""Entries between physical compactions.  Each visits every key, and none changes a request's result."""
+
+Plugins = Callable[[str], Sequence[Link]]
+"""Loads the plugins named in ``--applier`` syntax, or raises `BackupError`."""
+
+
+class Goal(NamedTuple):
+    """Where a replay ends: at a log index, a revision or a time.  The default is the end of the timeline."""
+
+    last: float = inf
+    revision: float = inf
+    time_ms: float = inf
+
+
+def starting_points(timeline: Timeline, goal: Goal) -> list[SnapshotFile]:
+    """Return the snapshots that are not beyond a goal, best first."""
+    found: list[SnapshotFile] = []
+    for one in timeline.snapshots:
+        # A snapshot at the wanted revision can hold later changes to leases and users, so prefer a replay.
+        if found and one.revision == goal.revision and timeline.reach(found[0].last) >= one.last:
+            found.append(one)
+        elif one.revision <= goal.revision and one.time_ms <= goal.time_ms:
+            found.insert(0, one)
+    return found
+
+
+class Replay:
+    """
+    Advances a backend that holds the snapshot ``start``.
+
+    Attributes:
+        last: The index of the last applied entry.
+        revision: The revision after that entry.
+        time_ms: The time of that entry, or of the snapshot.
+    """
+
+    def __init__(self, timeline: Timeline, start: SnapshotFile, goal: Goal, plugins: Plugins) -> None:
+        self._timeline = timeline
+        self._goal = goal
+        self._plugins = plugins
+        self._state: _StateMachine | None = None
+        self.last, self.revision, self.time_ms = start
+
+    def run(self, backend: IBackend, progress: Callable[[float], None]) -> None:
+        """Apply entries up to the goal, or raise `BackupError` with the last reachable revision."""
+        timeline = self._timeline
+        files = [file for file in timeline.chain(self.last) if file.first <= self._goal.last]
+        with closing(Pending(backend)) as pending:
+            try:
+                for done, file in enumerate(files):
+                    progress(done / len(files))
+                    if self._is_done() or not self._apply(file, backend, pending):
+                        break
+                else:
+                    self._check_end()
+            except BackupError as error:
+                raise BackupError(f"{error}; the last reachable revision is {self.revision}") from error
+            if self._state is not None:
+                self._state.flush()
+                self._state = None
+
+    def _is_done(self) -> bool:
+        return self.last >= self._goal.last or self.revision >= self._goal.revision
+
+    def _apply(self, file: SegmentFile, backend: IBackend, pending: Pending) -> bool:
+        """Apply a segment, and return whether all of it precedes the goal."""
+        segment, state, checked_revision = self._timeline.read_segment(file), self._state, self.revision
+        if state is None or state.lease_ttl_min_seconds != segment.lease_ttl_min_seconds:
+            if state is not None:
+                state.flush()
+            state = self._state = _StateMachine(
+                backend, pending, segment.lease_ttl_min_seconds, self._plugins
+            )
+        for entry, time_ms in zip(segment.entries, segment.times_ms, strict=True):
+            if entry.index > self.last:
+                if self._is_done() or time_ms > self._goal.time_ms:
+                    return False
+                self.last, self.revision, self.time_ms = entry.index, state.apply(entry), time_ms
+        if self.revision != segment.revision:
+            reached, self.revision = self.revision, checked_revision
+            raise BackupError(
+                f"replaying {self._timeline.directory}{file.name} gives revision {reached}, but the member "
+                f"had {segment.revision}: use the member's versions of twistedetcd and its applier plugins"
+            )
+        return True
+
+    def _check_end(self) -> None:
+        """Raise `BackupError` if the consecutive segments end before the goal."""
+        if self._is_done() or self.time_ms == self._goal.time_ms:
+            return
+        self._timeline.check_end(self.last)
+        if self.last < self._timeline.last:
+            raise BackupError(f"the archive has a gap after log entry {self.last}")
+        if self._goal.revision != inf:
+            raise BackupError(f"the backup ends before revision {self._goal.revision}")
+
+
+class _StateMachine:
+    """The replicated state, without membership changes: a restore replaces the membership anyway."""
+
+    def __init__(
+        self, backend: IBackend, pending: Pending, lease_ttl_min_seconds: int, plugins: Plugins
+    ) -> None:
+        self._backend = backend
+        self._pending = pending
+        self.lease_ttl_min_seconds = lease_ttl_min_seconds
+        self._mark = AppliedMark(pending)
+        self._entry = Entry(self._mark.term, self._mark.index)
+        self._store = store = Store(pending)
+        lessor = Lessor(pending, lease_ttl_min_seconds)
+        cluster, auth, alarms = Cluster(pending), AuthStore(pending), Alarms(pending)
+        for part in (lessor, cluster, auth, alarms):
+            part.restore()
+        for key, lease_id in finish(store.restore()).items():
+            lessor.attach(key, lease_id)
+        self._chain = Chain(
+            StoreApplier(store, lessor, cluster, auth, alarms, Header(0, 0), lambda _, work: work.close()),
+            lambda: [*enforcing_links(alarms, auth, lessor), *plugins(cluster.appliers)],
+        )
+        for listeners in (alarms.on_changed, auth.on_changed, cluster.on_appliers):
+            listeners.append(self._chain.rebuild)
+
+    def apply(self, entry: Entry) -> int:
+        """Apply an entry and return the revision after it."""
+        self._entry = entry
+        if entry.data and not entry.type:
+            try:
+                response: Any = self._chain.apply(decode(entry.data), entry)
+                if type(response) is not bytes:
+                    finish(response)
+            except EtcdError:
+                pass  # The member rejected this request too.
+            except (DecodeError, ValueError) as error:
+                raise BackupError(f"cannot apply log entry {entry.index}: upgrade twistedetcdutl") from error
+        if entry.index % COMPACT_EVERY == 0:
+            self.flush()
+        elif self._pending.full:
+            self._commit()
+        return self._store.revision
+
+    def flush(self) -> None:
+        """Finish any scheduled compaction, and write everything to the backend."""
+        if (revision := self._store.unfinished_compaction) is not None:
+            for _ in self._store.resume_compaction(revision):
+                if self._pending.full:
+                    self._commit()
+        self._commit()
+
+    def _commit(self) -> None:
+        self._mark.write(self._entry.index, self._entry.term, self._mark.conf_state)
+        if (batch := self._pending.seal()) is not None:
+            self._backend.write(batch)
+            self._pending.committed()

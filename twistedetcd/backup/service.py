@@ -1,0 +1,255 @@
+"""Schedules a member's backups.  The member never waits for the target, except briefly when it stops."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Coroutine
+from contextlib import ExitStack, closing
+from functools import partial
+from io import BufferedRandom
+from itertools import islice
+from math import ceil, inf
+from tempfile import TemporaryFile
+from typing import Any, NamedTuple
+
+from twisted.application.service import Service
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.task import LoopingCall
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twistedetcd.backup.recorder import Recorder
+from twistedetcd.backup.targets import Target
+from twistedetcd.backup.writer import TimelineWriter
+from twistedetcd.config import Config
+from twistedetcd.errors import BackupError, MemberError, StoppedError
+from twistedetcd.interfaces import IImage, RunInThread
+from twistedetcd.raft.storage import MemoryStorage
+from twistedetcd.raft.types import NO_LIMIT
+from twistedetcd.server.member import EtcdServer
+from twistedetcd.util.log_events import log_event
+
+POLL_SECONDS = 1.0
+ARCHIVE_SECONDS = 5.0
+"""The age at which entries are uploaded.  It leaves time to finish within the promised ten seconds."""
+SNAPSHOT_PAUSE_SECONDS = 30.0  # keeps a target that is too slow from causing back-to-back snapshots
+SNAPSHOT_RETRY_SECONDS_MAX = 300.0
+LATE_SECONDS = 60.0
+STOP_SECONDS = 5.0
+RESERVED_BYTES = 128 * 1024 * 1024  # disk space that a staged snapshot must leave for the WAL
+_CHUNKS_PER_TURN = 4
+
+
+class BackupStatus(NamedTuple):
+    """The health of a member's backups.  Times are Unix times in seconds, or 0 for never."""
+
+    last_success_time: float
+    last_snapshot_time: float
+    lag_seconds: float
+    failures: int
+
+
+class _Job:
+    """A coroutine function that runs once at a time, with exponential backoff after failures."""
+
+    def __init__(
+        self,
+        work: Callable[[], Coroutine[Any, Any, None]],
+        failed: Callable[[Failure], None],
+        now: Callable[[], float],
+        backoff_seconds_max: float,
+    ) -> None:
+        self._work = work
+        self._failed = failed
+        self._now = now
+        self._backoff_seconds_max = backoff_seconds_max
+        self._backoff_seconds = 0.0
+        self.not_before = -inf
+        self.running: Deferred[None] | None = None
+
+    def start(self) -> None:
+        if self.running is None and self._now() >= self.not_before:
+            self.running = Deferred.fromCoroutine(self._work())
+            self.running.addBoth(self._ended)
+
+    def _ended(self, failure: Failure | None) -> None:
+        self.running = None
+        if failure is None:
+            self._backoff_seconds = 0.0
+        elif not failure.check(CancelledError, StoppedError):
+            self._backoff_seconds = min(2 * self._backoff_seconds or POLL_SECONDS, self._backoff_seconds_max)
+            self.not_before = self._now() + self._backoff_seconds
+            self._failed(failure)
+
+    def cancel(self) -> None:
+        self.not_before = inf
+        if self.running is not None:
+            self.running.cancel()
+
+
+class BackupService(Service):
+    """
+    Archives entries and takes snapshots, independently, so that a long upload does not delay the archive.
+
+    Create it before the member starts.  Stop it after the member, but before the backend is closed.
+
+    Args:
+        member: The member.
+        log: Its raft log, as recovered from the WAL.
+        config: Its configuration.
+        target: The backup storage.
+        wall: Returns Unix time in seconds.
+        run_in_thread: Runs blocking work concurrently.  Cancelling the result must abandon the work.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        member: EtcdServer,
+        log: MemoryStorage,
+        config: Config,
+        target: Target,
+        wall: Callable[[], float],
+        run_in_thread: RunInThread,
+    ) -> None:
+        self._member = member
+        self._config = config
+        self._wall = wall
+        self._run = run_in_thread
+        self._now = now = member.clock.seconds
+        self._writer = TimelineWriter(
+            target,
+            f"{member.cluster_id:x}/{member.identity.id:x}",
+            os.path.join(config.data_dir, "member", "backup-timeline"),
+            log.last_index(),
+        )
+        first = max(log.first_index(), self._writer.archived + 1)
+        recovered = log.entries(first, member.applied_index + 1, NO_LIMIT)
+        self._recorder = Recorder(member, wall, config.lease_ttl_min_seconds, recovered)
+        self._archiving = _Job(self._archive, partial(self._failed, "archive"), now, ARCHIVE_SECONDS)
+        self._snapshotting = _Job(
+            self._snapshot, partial(self._failed, "snapshot"), now, SNAPSHOT_RETRY_SECONDS_MAX
+        )
+        self._recorder.on_full = self._archiving.start
+        self._timer = LoopingCall(self._poll)
+        self._timer.clock = member.clock
+        self._is_open = False
+        self._snapshot_due = -inf
+        self._gap_since: float | None = None
+        self._warned_at = -inf
+        self._success_time = 0.0
+        self._failures = 0
+
+    def status(self) -> BackupStatus:
+        """Return the figures for metrics and the console."""
+        now, snapshot = self._now(), self._writer.snapshot
+        oldest = min(one for one in (now, self._gap_since, self._recorder.waiting_since) if one is not None)
+        snapshot_time = snapshot.time_ms / 1000 if snapshot else 0.0
+        return BackupStatus(
+            max(self._success_time, snapshot_time), snapshot_time, now - oldest, self._failures
+        )
+
+    def startService(self) -> None:
+        super().startService()
+        self._timer.start(POLL_SECONDS)
+
+    def stopService(self) -> Deferred[None]:
+        """Archive the remaining entries, waiting at most `STOP_SECONDS`."""
+        if not self.running:
+            return succeed(None)
+        super().stopService()
+        self._timer.stop()
+        self._snapshotting.cancel()
+        self._recorder.cut()
+        self._archiving.not_before = -inf
+        self._archiving.start()
+        archiving = self._archiving.running or succeed(None)
+        return archiving.addTimeout(STOP_SECONDS, self._member.clock).addCallback(self._stopped)
+
+    def _stopped(self, _: None) -> None:
+        if self._recorder.queue or self._has_gap:
+            self._log.warn("stopping with an incomplete backup; the next start resumes it")
+
+    @property
+    def _has_gap(self) -> bool:
+        """Whether only a new snapshot can make the current state restorable."""
+        snapshot = self._writer.snapshot
+        return snapshot is None or snapshot.last < self._recorder.lost
+
+    def _poll(self) -> None:
+        now, recorder = self._now(), self._recorder
+        since = recorder.waiting_since
+        if since is not None and now - since >= ARCHIVE_SECONDS and not recorder.queue:
+            recorder.cut()
+        if recorder.queue or not self._is_open:
+            self._archiving.start()
+        self._check_snapshot()
+        lag = self.status().lag_seconds
+        if lag >= LATE_SECONDS and now - self._warned_at >= LATE_SECONDS:
+            self._failed("archive", Failure(BackupError(f"the backup is {lag:.0f} seconds behind")))
+
+    def _check_snapshot(self) -> None:
+        if not self._has_gap:
+            self._gap_since = None
+        elif self._gap_since is None:
+            self._gap_since = self._now()
+        # A member that is still joining has no state worth saving.
+        is_possible = self._is_open and self._member.cluster.version
+        if is_possible and (self._has_gap or self._now() >= self._snapshot_due):
+            self._snapshotting.start()
+
+    async def _open(self) -> None:
+        writer, recorder = self._writer, self._recorder
+        await self._run(writer.open)
+        self._is_open = True
+        log_event(self._log.info, "backing up", target=self._config.backup_to, timeline=writer.directory)
+        if writer.archived < recorder.start:
+            recorder.lost = max(recorder.lost, recorder.start)
+        if writer.snapshot is not None:
+            age = max(0.0, self._wall() - writer.snapshot.time_ms / 1000)
+            self._snapshot_due = self._now() + self._config.backup_interval_seconds - age
+        self._check_snapshot()
+
+    async def _archive(self) -> None:
+        if not self._is_open:
+            await self._open()
+        queue = self._recorder.queue
+        while queue:
+            await self._run(partial(self._writer.add_segment, queue[0].segment))
+            queue.popleft()
+            self._success_time = self._wall()
+
+    async def _snapshot(self) -> None:
+        began, interval = self._now(), self._config.backup_interval_seconds
+        state, image = await self._member.image()
+        time_ms = ceil(self._wall() * 1000)
+        with closing(image):
+            database = await self._stage(image)
+        file = await self._run(partial(self._writer.add_snapshot, database, state.index, time_ms))
+        self._snapshot_due = began + interval
+        self._snapshotting.not_before = began + min(interval, SNAPSHOT_PAUSE_SECONDS)
+        log_event(self._log.info, "saved backup snapshot", file=file.name, revision=file.revision)
+        await self._run(partial(self._writer.prune, file, self._config.backup_keep))
+
+    async def _stage(self, image: IImage) -> BufferedRandom:
+        """Copy a snapshot to a local file, so that a slow target cannot keep a read transaction open."""
+        directory, needed = self._config.data_dir, image.size_bytes + RESERVED_BYTES
+        if shutil.disk_usage(directory).free < needed:
+            raise BackupError(f"staging a snapshot needs {needed} free bytes in {directory}")
+        with ExitStack() as on_error:
+            file = on_error.enter_context(TemporaryFile(dir=directory))
+            chunks = image.chunks()
+            while data := b"".join(islice(chunks, _CHUNKS_PER_TURN)):
+                await self._run(partial(file.write, data))
+            on_error.pop_all()
+        return file
+
+    def _failed(self, step: str, failure: Failure) -> None:
+        self._failures += 1
+        self._warned_at = self._now()
+        if failure.check(OSError, MemberError):
+            log_event(self._log.warn, "backup failed; retrying", step=step, error=failure.getErrorMessage())
+        else:
+            self._log.failure("backup failed unexpectedly; retrying", failure)

@@ -1,0 +1,169 @@
+"""
+Writes a member's backups to its timeline, and applies retention.
+
+Ids, terms and indexes all repeat after a restore or a rollback of the data directory, so they cannot show
+that the log continues the archive.  A state file in the data directory does:
+
+1. Before a file is uploaded, the state file durably records its last index as ``reserved``.
+2. An archive that goes beyond ``reserved`` was therefore written from another copy of the data directory.
+3. A log that ends before ``reserved`` has lost entries that may be in the archive.
+
+In both cases, and without a state file, the member starts a new timeline.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+from collections import deque
+from hashlib import file_digest, sha256
+from io import BufferedRandom, BytesIO
+from threading import Lock
+
+from twistedetcd.backup.catalog import LATEST, VERIFIED, SegmentFile, SnapshotFile, Timeline
+from twistedetcd.backup.segments import Segment, encode_segment
+from twistedetcd.backup.targets import PARTIAL, Target
+from twistedetcd.errors import BackupError
+from twistedetcd.files.local import LocalFile, LocalFiles
+from twistedetcd.files.small import read_file, replace_file
+from twistedetcd.mvcc.revision import main_of
+from twistedetcd.schema import FINISHED_COMPACT, KEY, META, SCHEDULED_COMPACT
+from twistedetcd.snap.bbolt.reading import ImageFile
+
+_STATE = re.compile(rb"([0-9a-f]{16}) ([0-9]+) ([0-9]+)\n").fullmatch
+
+
+class TimelineWriter:
+    """
+    Uploads files.  All methods block; after `open`, one thread may add segments and another snapshots.
+
+    Args:
+        target: The backup storage.
+        member_directory: The member's directory in the target.
+        state_path: The state file.
+        log_end: The last index in the member's log at startup.
+
+    Attributes:
+        archived: The last index in a segment; a lower bound until `open` has returned.
+        snapshot: The newest snapshot, unless it is known to be lost or cut off from later segments.
+    """
+
+    def __init__(self, target: Target, member_directory: str, state_path: str, log_end: int) -> None:
+        self._target = target
+        self._member_directory = member_directory
+        self._state_path = state_path
+        self._state_lock = Lock()
+        self._previous = ""
+        self.snapshot: SnapshotFile | None = None
+        self._renew()
+        state = _STATE(read_file(LocalFiles(), state_path))
+        if state and int(state[3]) <= log_end:
+            self._id, self.archived, self._reserved = state[1].decode(), int(state[2]), int(state[3])
+        else:
+            self._reserve(0)  # before the log grows past the old reservation
+
+    def _renew(self) -> None:
+        self._id, self.archived, self._reserved = secrets.token_hex(8), 0, 0
+
+    def _reserve(self, index: int) -> None:
+        with self._state_lock:
+            self._reserved = max(self._reserved, index)
+            state = f"{self._id} {self.archived} {self._reserved}\n"
+            replace_file(LocalFiles(), self._state_path, state.encode())
+
+    @property
+    def directory(self) -> str:
+        """The timeline's directory in the target."""
+        return f"{self._member_directory}/{self._id}/"
+
+    def _list(self) -> Timeline:
+        return Timeline(self._target, self.directory, self._target.names(self.directory))
+
+    def open(self) -> None:
+        """Find the end of the archive, or start a new timeline if this member's log does not continue it."""
+        timeline = self._list()
+        if timeline.last > self._reserved:
+            self._renew()
+            return
+        self.archived = 0
+        if timeline.segments:
+            self.archived, self._previous = timeline.segments[-1].last, timeline.segments[-1].name
+        for newest in timeline.snapshots[-1:]:
+            if newest.name in timeline.names and timeline.reach(newest.last) == timeline.last:
+                self.snapshot = newest
+        for name in timeline.names:
+            if name.endswith(PARTIAL):
+                self._target.delete(self.directory + name)
+
+    def add_segment(self, segment: Segment) -> None:
+        """Upload the entries that are not archived yet.  After a failure, repeat with the same segment."""
+        skip = max(0, self.archived + 1 - segment.entries[0].index)
+        if not (entries := segment.entries[skip:]):
+            return
+        file = SegmentFile(entries[0].index, entries[-1].index)
+        self._reserve(file.last)
+        segment = segment._replace(entries=entries, times_ms=segment.times_ms[skip:], previous=self._previous)
+        self._write(file.name, encode_segment(segment))
+        self._write(LATEST, f"{file.name}\n".encode())
+        self._check_snapshot()
+        self.archived, self._previous = file.last, file.name
+
+    def _check_snapshot(self) -> None:
+        """Detect a target that was emptied or replaced, where segments alone would be useless."""
+        if (snapshot := self.snapshot) is not None:
+            try:
+                list(self._target.read(self.directory + snapshot.name + VERIFIED))
+            except FileNotFoundError:
+                if self.snapshot is snapshot:  # otherwise retention has just deleted it
+                    self.snapshot = None
+
+    def add_snapshot(self, database: BufferedRandom, index: int, time_ms: int) -> SnapshotFile:
+        """Append its digest to a bbolt file, upload it and read it back.  Closes ``database``."""
+        with database:
+            self._reserve(index)
+            self._delete_unverified()
+            database.seek(0)
+            digest = file_digest(database, sha256)
+            database.write(digest.digest())
+            digest.update(digest.digest())
+            database.flush()
+            image = ImageFile(LocalFile("for the backup", database.fileno()))
+            file = SnapshotFile(index, _revision(image), time_ms)
+            database.seek(0)
+            self._target.write(self.directory + file.name, database)
+        stored = sha256()
+        for chunk in self._target.read(self.directory + file.name):
+            stored.update(chunk)
+        if stored.digest() != digest.digest():
+            self._target.delete(self.directory + file.name)
+            raise BackupError(f"{self.directory}{file.name} was damaged when it was read back")
+        self._write(file.name + VERIFIED, f"{digest.hexdigest()}  {file.name}\n".encode())
+        self.snapshot = file
+        return file
+
+    def prune(self, verified: SnapshotFile, keep: int) -> None:
+        """Keep ``keep`` snapshots, including the one just ``verified``, and the segments that follow them."""
+        timeline = self._list()
+        snapshots = [*(one for one in timeline.snapshots if one != verified), verified]
+        for snapshot in snapshots[:-keep]:
+            self._target.delete(self.directory + snapshot.name + VERIFIED)
+            self._target.delete(self.directory + snapshot.name)
+        oldest = min(snapshots[-keep:])
+        for segment in timeline.segments[:-1]:  # the newest one marks the end of the archive
+            if segment.last <= oldest.last:
+                self._target.delete(self.directory + segment.name)
+
+    def _delete_unverified(self) -> None:
+        """Delete what interrupted attempts left, so that retries cannot fill the target."""
+        for snapshot in self._list().unverified:
+            self._target.delete(self.directory + snapshot.name)
+
+    def _write(self, name: str, content: bytes) -> None:
+        self._target.write(self.directory + name, BytesIO(content))
+
+
+def _revision(image: ImageFile) -> int:
+    """Return a snapshot's revision.  Reads every record, and so checks the file's structure."""
+    last = {bucket: deque(image.pairs(bucket), maxlen=1) for bucket in image.buckets}
+    marks = [value for key, value in image.pairs(META) if key in (SCHEDULED_COMPACT, FINISHED_COMPACT)]
+    return max([1, *map(main_of, marks), *(main_of(key) for key, _ in last[KEY])])

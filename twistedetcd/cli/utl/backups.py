@@ -1,0 +1,243 @@
+"""Listing, verifying and restoring the backups that ``--backup-to`` writes."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from itertools import zip_longest
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
+
+from twistedetcd.apply.chain import Link
+from twistedetcd.backup.catalog import SnapshotFile, Timeline, find_timelines
+from twistedetcd.backup.replay import Goal, Replay, starting_points
+from twistedetcd.backup.targets import create_private, open_target
+from twistedetcd.cli.errors import bad_arguments
+from twistedetcd.cli.moments import parse_moment
+from twistedetcd.cli.progress import Progress
+from twistedetcd.cli.utl.convert import write_image
+from twistedetcd.cli.utl.members import new_member
+from twistedetcd.cli.utl.restore import Restoration, membership_of, restore_into
+from twistedetcd.cli.utl.status import hash_of
+from twistedetcd.cli.utl.stores import Found, check_there
+from twistedetcd.errors import BackupError, MemberError
+from twistedetcd.files.local import LocalFiles, naming
+from twistedetcd.interfaces import IBackend
+from twistedetcd.schema import ALARM, AUTH_ROLES, AUTH_USERS, LEASE
+from twistedetcd.startup.applier_plugins import ApplierPlugins
+from twistedetcd.startup.etcd_data import checksum, copy_image, image_at
+
+_EPOCH = datetime.fromtimestamp(0, UTC)
+_MILLISECOND = timedelta(milliseconds=1)
+
+
+class Range(NamedTuple):
+    """A span of a timeline in which every revision can be restored."""
+
+    cluster: str
+    member: str
+    timeline: str
+    first_revision: int
+    last_revision: int
+    first_time: str
+    last_time: str
+    snapshots: int
+
+
+def parse_goal(text: str) -> Goal:
+    """Parse the value of ``--to``."""
+    if not text:
+        return Goal()
+    moment, now = parse_moment(text, "to"), datetime.now(UTC)
+    if isinstance(moment, int):
+        return Goal(revision=moment)
+    time = now - moment if isinstance(moment, timedelta) else moment
+    if time > now:
+        raise bad_arguments(f"--to={text} is in the future; omit it to restore the latest state")
+    return Goal(time_ms=(time - _EPOCH) // _MILLISECOND)
+
+
+class Backups:
+    """
+    The backups at a location.  Methods raise `MemberError` or `OSError` on failure.
+
+    Args:
+        source: A directory or S3 URL.
+        timeline: The ID of the only timeline to use; empty for all.
+        notice: Receives warnings, and a line at the start of each long step.
+        progress: Receives the progress of each step.
+    """
+
+    def __init__(self, source: str, timeline: str, notice: Callable[[str], None], progress: Progress) -> None:
+        self._notice = notice
+        self._progress = progress
+        found = find_timelines(open_target(source))
+        if not found:
+            raise BackupError(f"no backups found in {source}")
+        self._timelines = [one for one in found if timeline in ("", one.id)]
+        if not self._timelines:
+            raise BackupError(f"{source} has no timeline {timeline}, only {_ids(found)}")
+
+    def ranges(self) -> Iterator[Range]:
+        """Yield the restorable ranges, judging by file names and the last segment of each."""
+        for timeline in self._timelines:
+            cluster, member = ["-", "-", *timeline.directory.split("/")[:-2]][-2:]
+            snapshots = [one for one in timeline.snapshots if one.name in timeline.names]
+            while snapshots:
+                first = snapshots[0]
+                end = self._end(timeline, first)
+                covered = [one for one in snapshots if one.last <= end[0]]
+                _, revision, time_ms = max(end, covered[-1])
+                times = _timestamp(first.time_ms), _timestamp(max(first.time_ms, time_ms))
+                yield Range(cluster, member, timeline.id, first.revision, revision, *times, len(covered))
+                del snapshots[: len(covered)]
+
+    def _end(self, timeline: Timeline, start: SnapshotFile) -> tuple[int, int, int]:
+        """Return the index, revision and time at which the chain of a snapshot ends."""
+        for file in reversed(timeline.chain(start.last)):
+            try:
+                segment = timeline.read_segment(file)
+            except BackupError as error:
+                self._notice(f"Warning: {error}")
+            else:
+                return file.last, segment.revision, segment.times_ms[-1]
+        return start
+
+    def verify(self, report: Callable[[str], None]) -> None:
+        """Replay from each snapshot to the next one and compare their hashes; report each span."""
+        problems = []
+        for timeline in self._timelines:
+            replayed: dict[int, tuple[int, int]] = {}  # hashes by log index
+            for start, following in zip_longest(timeline.snapshots, timeline.snapshots[1:]):
+                limit = following.last if following else timeline.last
+                try:
+                    report(self._verify(timeline, start, limit, replayed))
+                except BackupError as error:
+                    problems.append(str(error))
+        if problems:
+            raise BackupError("\n".join(problems))
+
+    def _verify(
+        self, timeline: Timeline, start: SnapshotFile, limit: int, replayed: dict[int, tuple[int, int]]
+    ) -> str:
+        reach = timeline.reach(start.last)
+        # Only a later snapshot makes a gap acceptable.
+        goal = Goal() if start == timeline.snapshots[-1] else Goal(last=min(limit, reach))
+        with self._scratch(timeline, [start], None) as (_, backend, _):
+            if start.last in replayed and replayed[start.last] != _hashes(backend):
+                raise BackupError(f"{timeline.directory}{start.name} and the replay up to it differ in hash")
+            replay = Replay(timeline, start, goal, _plugins)
+            self._replay(replay, backend)
+            hashes = replayed[replay.last] = _hashes(backend)
+        if reach < limit:
+            timeline.check_end(reach)
+            self._notice(f"Warning: timeline {timeline.id} has a gap after revision {replay.revision}")
+        span = f"{start.revision} to {replay.revision}"
+        return f"timeline {timeline.id}: replayed revisions {span}, hash {hashes[0]}"
+
+    def restore(self, goal: Goal, wanted: Restoration) -> None:
+        """Create a member of a new cluster with the state at ``goal``."""
+        membership_of(wanted)  # Bad flags are reported before the download.
+        timeline, starts = self._plan(goal)
+        with new_member(wanted.data_dir, wanted.wal_dir) as member:
+            path = os.path.join(member.directory, "snapshot.db")
+            start = self._download(timeline, starts, path, not wanted.skip_hash_check)
+            replay = Replay(timeline, start, goal, _plugins)
+            checked = replace(wanted, skip_hash_check=True)
+            restore_into(member, path, checked, self._progress, lambda backend: self._replay(replay, backend))
+            os.remove(path)
+        self._restored(replay, wanted.data_dir)
+
+    def export(self, goal: Goal, output: str, check: bool) -> None:
+        """Write the state at ``goal`` to a new snapshot file."""
+        timeline, starts = self._plan(goal)
+        parent = os.path.dirname(os.path.abspath(output))
+        check_there(parent)
+        if os.path.lexists(output):
+            raise BackupError(f"{output} exists")
+        with self._scratch(timeline, starts, parent, check) as (start, backend, path):
+            replay = Replay(timeline, start, goal, _plugins)
+            self._replay(replay, backend)
+            self._notice(f"writing {output}")
+            with closing(backend.read()) as view:
+                write_image(view, path, self._progress)
+            os.rename(path, output)
+        LocalFiles().sync_directory(parent)
+        self._restored(replay, output)
+
+    def _plan(self, goal: Goal) -> tuple[Timeline, list[SnapshotFile]]:
+        if len(self._timelines) > 1:
+            raise BackupError(
+                f"the source has several timelines ({_ids(self._timelines)}): "
+                "compare them with `backup list` and choose one with --timeline"
+            )
+        [timeline] = self._timelines
+        if not (starts := starting_points(timeline, goal)):
+            _, revision, time_ms = timeline.snapshots[0]
+            raise BackupError(f"the oldest restorable state is revision {revision} at {_timestamp(time_ms)}")
+        return timeline, starts
+
+    def _download(
+        self, timeline: Timeline, starts: Sequence[SnapshotFile], path: str, check: bool
+    ) -> SnapshotFile:
+        """Copy the first intact snapshot of ``starts`` to ``path``, and return it."""
+        start, *others = starts
+        self._notice(f"loading snapshot {timeline.directory}{start.name}")
+        try:
+            with naming(path), create_private(path) as file:
+                file.writelines(timeline.read_snapshot(start, check))
+        except BackupError as error:
+            if not others:
+                raise BackupError(f"{error}; no revision is reachable from it") from error
+            self._notice(f"Warning: {error}; trying another snapshot")
+            return self._download(timeline, others, path, check)
+        return start
+
+    @contextmanager
+    def _scratch(
+        self, timeline: Timeline, starts: Sequence[SnapshotFile], parent: str | None, check: bool = True
+    ) -> Iterator[tuple[SnapshotFile, IBackend, str]]:
+        """Yield the first intact snapshot, a temporary backend that holds it, and an unused file path."""
+        with TemporaryDirectory(prefix="twistedetcd-replay-", dir=parent) as directory:
+            path, store = os.path.join(directory, "snapshot.db"), os.path.join(directory, "store")
+            start = self._download(timeline, starts, path, check)
+            os.mkdir(store)
+            with image_at(path) as image:
+                backend = copy_image(image, "lmdb", store, self._progress)
+            with closing(backend):
+                os.remove(path)
+                yield start, backend, path
+
+    def _replay(self, replay: Replay, backend: IBackend) -> None:
+        self._progress(1)  # of loading the snapshot
+        self._notice(f"replaying entries after revision {replay.revision}")
+        replay.run(backend, self._progress)
+        self._progress(1)
+
+    def _restored(self, replay: Replay, path: str) -> None:
+        self._notice(f"restored revision {replay.revision} as of {_timestamp(replay.time_ms)} to {path}")
+
+
+def _plugins(agreed: str) -> Sequence[Link]:
+    try:
+        return ApplierPlugins("").before_store(agreed)
+    except MemberError as error:
+        raise BackupError(f"install the applier plugins {agreed!r} to replay: {error.__cause__}") from error
+
+
+def _hashes(backend: IBackend) -> tuple[int, int]:
+    """Return the HashKV of a store, and a hash of its leases, users, roles and alarms."""
+    with closing(backend.read()) as view:
+        others = checksum((LEASE, AUTH_USERS, AUTH_ROLES, ALARM), lambda name: view.range(name, b"", None))
+    return hash_of(Found(backend, [], 0), 0).hash, others.crc
+
+
+def _ids(timelines: Sequence[Timeline]) -> str:
+    return ", ".join(one.id for one in timelines)
+
+
+def _timestamp(time_ms: int) -> str:
+    return (_EPOCH + time_ms * _MILLISECOND).isoformat(timespec="milliseconds").replace("+00:00", "Z")

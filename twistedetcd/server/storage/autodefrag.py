@@ -1,0 +1,80 @@
+"""Automatic defragmentation after compactions.  Each member decides for itself, and keeps serving."""
+
+from __future__ import annotations
+
+from math import inf
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import LoopingCall
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twistedetcd.errors import StoppedError
+from twistedetcd.mvcc.pending import Pending
+from twistedetcd.server.member import Storage
+from twistedetcd.util.log_events import log_event
+
+POLL_SECONDS = 1.0
+SIZE_BYTES_MIN = 32 * 1024 * 1024
+PAUSE_SECONDS = 600.0
+PAUSE_SECONDS_MAX = 6 * 3600.0
+
+
+class AutoDefragmentation:
+    """
+    Defragments when a compaction leaves at least ``percent`` of the database file free.
+
+    Runs are `PAUSE_SECONDS` apart.  The pause doubles each time a run fails or leaves that much free.
+    """
+
+    _log = Logger()
+
+    def __init__(self, clock: IReactorTime, percent: int, pending: Pending, storage: Storage) -> None:
+        self._now = clock.seconds
+        self._percent = percent
+        self._pending = pending
+        self._storage = storage
+        self._timer = LoopingCall(self._poll)
+        self._timer.clock = clock
+        self._handled: float | None = None
+        """The end time of the last compaction that needs no further attention."""
+        self._pause_seconds = PAUSE_SECONDS
+        self._not_before = -inf
+
+    def start(self) -> None:
+        """Start watching for finished compactions."""
+        self._timer.start(POLL_SECONDS, now=False)
+
+    def stop(self) -> None:
+        """Cancel the timer."""
+        if self._timer.running:
+            self._timer.stop()
+
+    def _poll(self) -> Deferred[None] | None:
+        if self._storage.compactions.finished_at == self._handled or self._now() < self._not_before:
+            return None
+        return Deferred.fromCoroutine(self._check()).addErrback(self._failed)
+
+    async def _check(self) -> None:
+        storage = self._storage
+        finished_at = storage.compactions.finished_at
+        await storage.committer.flush()  # pages are free only once the deletions are committed
+        if storage.defragmentation is not None and self._is_fragmented():
+            await storage.defragmentation.run()
+            self._pause(back_off=self._is_fragmented())
+        self._handled = finished_at
+
+    def _is_fragmented(self) -> bool:
+        size = self._pending.size_bytes()
+        free = size - self._pending.size_in_use_bytes()
+        return size >= SIZE_BYTES_MIN and 100 * free >= self._percent * size
+
+    def _pause(self, back_off: bool) -> None:
+        self._pause_seconds = min(2 * self._pause_seconds, PAUSE_SECONDS_MAX) if back_off else PAUSE_SECONDS
+        self._not_before = self._now() + self._pause_seconds
+
+    def _failed(self, failure: Failure) -> None:
+        self._pause(back_off=True)
+        if not failure.check(StoppedError):
+            log_event(self._log.warn, "failed auto defragmentation", error=failure.getErrorMessage())
