@@ -114,7 +114,7 @@ class ReplacementTests(ClusterCase):
             self.addCleanup(server.clean_up)
             process = server.process
             assert process is not None
-            self.assertEqual(1, process.wait(30), server.log.read_text())
+            self.assertEqual(0, process.wait(30), server.log.read_text())
             new = f"n{number}"
             members.add(new)
             members.start(new)
