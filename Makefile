@@ -42,7 +42,7 @@ help:
 	@echo "make test-long                    run make test, including the slow tests"
 	@echo "make test-reactors                run the protocol tests on each supported reactor"
 	@echo "make check                        check lint, formatting, types and import layering"
-	@echo "make bench [ARGS=...]             benchmark throughput and latency against etcd"
+	@echo "make bench [BENCHMARK=path ARGS=...]  benchmark throughput and latency against etcd"
 	@echo "make bench-raft [ARGS=...]        benchmark the Raft core without I/O"
 	@echo "make fuzz [SECONDS=60]            fuzz each parser with malformed input"
 	@echo "make fuzz-raft [SEEDS=2000 STEPS=1000]  simulate Raft clusters with fault injection"

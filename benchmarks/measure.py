@@ -149,10 +149,13 @@ class Bench:
         return [self.etcd, self.ours] if self.ours is not self.etcd else [self.ours]
 
     def rate(self, row: Row, server: Server) -> float:
-        """Run a workload on one server and return its median requests per second."""
+        """Return a workload's median requests per second on one server; raise `BenchError` if invalid."""
         rates = [self._warm_up(row, server)]
         for number in range(self.rounds):
-            rates.append(self.run(row, server, number, self._count(row, rates[-1], self.seconds)).rate)
+            run = self.run(row, server, number, self._count(row, rates[-1], self.seconds))
+            if run.problems:
+                raise BenchError(f"{server.name}: {row.work} is invalid: {'; '.join(run.problems)}.")
+            rates.append(run.rate)
         return statistics.median(rates[1:])
 
     def fill(self, keys: int) -> None:

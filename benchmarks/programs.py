@@ -9,7 +9,7 @@ import shutil
 import socket
 import subprocess
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
@@ -21,6 +21,7 @@ from twistedetcd import __version__
 VERSION_SECONDS_MAX = 10.0
 # Keeps etcd from reaching its default quota in long runs; it does not affect speed.
 _ETCD_ONLY = "--quota-backend-bytes=8589934592"
+_HTTP_URLS = "--listen-client-http-urls"
 # Maps each placeholder in an --ours command to an attribute of `Place`.
 _PLACEHOLDERS = {
     "{directory}": "data",
@@ -85,13 +86,17 @@ def first_line(command: Sequence[str]) -> str:
     Raises:
         BenchError: It cannot be run.
     """
+    return (_output(command).splitlines() or ["unknown"])[0].strip()
+
+
+def _output(command: Sequence[str]) -> str:
     try:
         done = subprocess.run(
             command, capture_output=True, text=True, timeout=VERSION_SECONDS_MAX, check=False
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise BenchError(f"Cannot get the version of {command[0]}: {error}.") from error
-    return ((done.stdout or done.stderr).splitlines() or ["unknown"])[0].strip()
+    return done.stdout + done.stderr
 
 
 class Place(NamedTuple):
@@ -157,7 +162,26 @@ def etcd_program(program: str) -> Program:
         BenchError: It cannot be run.
     """
     version = first_line([program, "--version"]).removeprefix("etcd Version: ")
-    return Program("etcd", f"{version} ({program})", lambda place: [program, *flags(place), _ETCD_ONLY])
+
+    def words(place: Place) -> list[str]:
+        command = [program, *flags(place), _ETCD_ONLY]
+        # On a TLS port shared with HTTP, etcd serves gRPC through Go's HTTP server, which is much slower.
+        if place.certificate is not None and _HTTP_URLS in _output([program, "--help"]):
+            port = next(port for port in free_ports(3) if port not in (place.port, place.peer_port))
+            command.append(f"{_HTTP_URLS}=https://127.0.0.1:{port}")
+        return command
+
+    return Program("etcd", f"{version} ({program})", words)
+
+
+def by_version(baselines: Iterable[Program]) -> dict[str, Program]:
+    """Name each baseline by its version, adding the path if that version occurred before."""
+    named: dict[str, Program] = {}
+    for program in baselines:
+        full = f"etcd {program.version}" if program.version[:1].isdigit() else program.version
+        short = full.partition(" (")[0]
+        named[full if short in named else short] = program
+    return named
 
 
 def older_program(checkout: Path) -> Program:

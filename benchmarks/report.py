@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from benchmarks.clients import ClientResult
 from benchmarks.engines import EngineResult
+from benchmarks.go_client import WorkloadResult
 from benchmarks.large import TURN_GOAL_MS, LargeResult
 from benchmarks.measure import CORE_SHARE_MAX, Result, Run
 from benchmarks.rows import Table
@@ -62,6 +63,37 @@ def tables(results: Sequence[Result]) -> str:
                 lines += [f"- {result.row.name} is invalid: {problem}" for problem in result.problems]
             parts.append("\n".join(lines).rstrip())
     return "\n\n".join([*parts, NOTES])
+
+
+def workload_table(results: Sequence[WorkloadResult]) -> str:
+    """Format the results of etcd's ``benchmark`` program, with one figure per server in each cell."""
+    servers, baselines = list(results[0].samples), list(results[0].ratios)
+    rows: list[Sequence[str]] = [("Workload", "Ratio", "Requests/s", "p50, ms", "p99, ms", "CPU, µs")]
+    for result in results:
+        figures = zip(*map(result.median, servers), strict=True)
+        ratios = " / ".join(f"{ratio:.2f}" for ratio in result.ratios.values())
+        rows.append((result.row.work, ratios, *(" / ".join(map(_rounded, each)) for each in figures)))
+    means = [statistics.geometric_mean(result.ratios[name] for result in results) for name in baselines]
+    rows.append(("Geometric mean", " / ".join(f"{mean:.2f}" for mean in means), "", "", "", ""))
+    legend = f"Medians for {' / '.join(servers)}. Ratio: throughput relative to {' / '.join(baselines)}."
+    invalid = [f"- {result.row.name} is invalid: {text}" for result in results for text in result.problems]
+    return "\n".join(["## etcd's benchmark program", "", *_markdown(rows), "", legend, *invalid])
+
+
+def _rounded(value: float) -> str:
+    return f"{value:.2f}" if value < 10 else f"{value:,.0f}"
+
+
+def workload_json(result: WorkloadResult) -> dict[str, Any]:
+    """Return one workload's result as JSON-serializable data."""
+    return {
+        "name": result.row.name,
+        "work": result.row.work,
+        "arguments": result.row.arguments,
+        "problems": result.problems,
+        "ratios": result.ratios,
+        "runs": {name: [run._asdict() for run in runs] for name, runs in result.samples.items()},
+    }
 
 
 def large_table(results: Sequence[LargeResult]) -> str:

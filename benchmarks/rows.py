@@ -9,6 +9,7 @@ from typing import NamedTuple, TypeVar
 
 from benchmarks import messages, pods
 from benchmarks.processes import BenchError
+from benchmarks.workloads import WORKLOADS, Workload
 
 LISTING = "listing"
 """The generator module for pod lists. It writes one key before each run."""
@@ -222,9 +223,11 @@ CLIENTS = "C1"
 
 OTHER_ROWS = (*FAILOVER_ROWS, *START_ROWS, *LARGE_ROWS, *WATCH_ROWS, *FOLLOWER_ROWS)
 NAMES = (*(row.name for row in ROWS), *(row.name for row in OTHER_ROWS), ENGINES, CLIENTS)
-"""Every name that ``--rows`` accepts."""
+"""The rows that run by default."""
+WORKLOAD_NAMES = tuple(row.name for row in WORKLOADS)
+"""The rows that need etcd's ``benchmark`` program, and run instead if it is given."""
 
-AnyRow = TypeVar("AnyRow", Row, LargeRow, WatchRow)
+AnyRow = TypeVar("AnyRow", Row, LargeRow, WatchRow, Workload)
 
 
 def wants_clients(names: str) -> bool:
@@ -254,8 +257,9 @@ def select_among(rows: Sequence[AnyRow], names: str) -> list[AnyRow]:
 
 
 def _wanted(names: str) -> set[str]:
+    known = {name.upper(): name for name in (*NAMES, *WORKLOAD_NAMES)}
     wanted = {name.strip().upper() for name in names.split(",") if name.strip()} or set(NAMES)
-    unknown = sorted(wanted.difference(NAMES))
+    unknown = sorted(wanted.difference(known))
     if unknown:
-        raise BenchError(f"There is no row {unknown[0]}; the rows are {', '.join(NAMES)}.")
-    return wanted
+        raise BenchError(f"There is no row {unknown[0]}; the rows are {', '.join(known.values())}.")
+    return {known[name] for name in wanted}

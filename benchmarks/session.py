@@ -21,15 +21,17 @@ from benchmarks.clients import ClientResult, measure_clients
 from benchmarks.clusters import Cluster, Failover
 from benchmarks.engines import EngineResult, measure_engines
 from benchmarks.following import Following
+from benchmarks.go_client import OURS, QUICK_REQUESTS, GoClient, WorkloadResult
 from benchmarks.large import Large, LargeResult
 from benchmarks.measure import Bench, Result
 from benchmarks.processes import Children
-from benchmarks.programs import Program, our_program
+from benchmarks.programs import Program, by_version, our_program
 from benchmarks.rows import LargeRow, Row, Table, WatchRow
 from benchmarks.servers import Server, start
 from benchmarks.starting import Starting
 from benchmarks.turns import FILE_VARIABLE
 from benchmarks.watching import Watching, WatchResult, idle_watches
+from benchmarks.workloads import Workload
 
 AnyResult = TypeVar("AnyResult", bound=Result | LargeResult | WatchResult)
 
@@ -112,6 +114,14 @@ class Session:
             warm_up=self.options.warm_up,
             requests=self.options.requests,
             tell=self.tell,
+        )
+
+    def workloads(self, tool: str, rows: Sequence[Workload]) -> list[WorkloadResult]:
+        """Run workloads with etcd's ``benchmark`` program, comparing with every etcd version."""
+        programs = {OURS: our_program(self.options.ours), **by_version(self.etcds)}
+        requests = self.options.requests or (QUICK_REQUESTS if self.options.quick else 0)
+        return GoClient(tool, programs, self.options.rounds, requests, self.tell).measure(
+            rows, self.directory
         )
 
     def members(self, rows: Sequence[Row]) -> list[Result]:
