@@ -53,16 +53,19 @@ class SavingTests(SynchronousTestCase):
         return [found for found in keys(self.wal.saves) if found]
 
     def test_no_reply_before_the_save(self) -> None:
-        """While the save is under way nobody is answered, and a read does not see what is not durable."""
+        """A write waits for its save. A read neither waits for it nor sees what is not durable."""
         self.wal.holding = True
         put = self.running.put(b"k", b"value")
         self.running.end_turn()
         get = self.running.get(b"k")
         self.running.pump(1)
-        self.assertEqual([False, False], self.running.done(put, get))
+        self.assertEqual([False, True], self.running.done(put, get))
+        self.assertNotIn(b"value", get.outcome)
         self.assertEqual(([], 0), self.running.store.range(b"k", None))
         self.wal.release_all()
         self.assertEqual([True], self.running.done(put))
+        get = self.running.get(b"k")
+        self.running.end_turn()
         self.assertIn(b"value", get.outcome)
 
     def test_meanwhile(self) -> None:
@@ -162,8 +165,9 @@ class FailureTests(SynchronousTestCase):
         self.running.wal.holding = True
         first = self.running.put(b"1")
         self.running.end_turn()
-        second, read = self.running.put(b"2"), self.running.get(b"1")
+        second = self.running.put(b"2")
         self.running.end_turn()
+        read = self.running.get(b"1")
         self.running.wal.refuse(OSError(28, "No space left on device"))
         self.assertEqual([STOPPED] * 3, [client.outcome for client in (first, second, read)])
         self.assertEqual(([], 0), self.running.store.range(b"1", None))

@@ -36,12 +36,14 @@ from twistedetcd.raft.types import (
     HardState,
     Message,
     MessageType,
+    ReadState,
     Ready,
     Role,
     Snapshot,
 )
 
 _HEARTBEATS = (MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESP)
+_READS = (MessageType.READ_INDEX, MessageType.READ_INDEX_RESP)
 
 
 class RawNode:
@@ -348,6 +350,19 @@ class RawNode:
         if taken:
             raft.messages = [message for message in raft.messages if message not in taken]
         return taken
+
+    def take_reads(self) -> tuple[list[ReadState], list[Message]]:
+        """
+        Remove and return confirmed reads and ReadIndex messages, while a Ready is still outstanding.
+
+        The current term must be persisted.  A read index is already committed, so it needs no other write.
+        """
+        raft = self._raft
+        states, raft.read_states = raft.read_states, []
+        taken = [message for message in raft.messages if message.type in _READS]
+        if taken:
+            raft.messages = [message for message in raft.messages if message.type not in _READS]
+        return states, taken
 
     def advance(self) -> None:
         """

@@ -4,7 +4,7 @@ The raft Ready loop: save, send, apply, advance, with one Ready for each reactor
 A leader sends its appends before saving, so that followers save in parallel (raft dissertation, 10.2.1). It
 applies a single committed entry before notifying followers, because a client is waiting; with several it
 notifies them first, so that they apply in parallel. Durable entries are applied while a thread saves later
-ones.
+ones, and reads are confirmed meanwhile.
 """
 
 from __future__ import annotations
@@ -213,6 +213,8 @@ class RaftNode:
     def flush(self) -> None:
         """Pass the queued reads and proposals to raft, and process the resulting Readys."""
         if self._busy or self._stopped:
+            if not self._stopped and self._saves and self._raft.lead == self._known_lead != NOBODY:
+                self._read_while_saving()
             if not self._stopped and (self._awaited or self._saves):
                 self._send_heartbeats()
             return
@@ -226,26 +228,44 @@ class RaftNode:
         if lead != NOBODY:
             # Reads come first: they need not wait for what is proposed only now.
             if self.reads.arrived:
-                index = self._raft.read_now()
-                if index is None:
-                    self.reads.ask(self._clock.seconds())
-                else:
-                    self._read_at(index)
+                self._begin_reads()
             self.intake.flush()
         self._process()
 
-    def _read_at(self, index: int) -> None:
+    def _begin_reads(self) -> None:
+        index = self._raft.read_now()
+        if index is None:
+            self.reads.ask(self._clock.seconds())
+            return
+        if self._saving is not None:
+            # A single member counts entries as committed while it saves them, but no client has seen them.
+            index = min(index, self._storage.last_index())
         try:
             self.reads.answer(index, self.applied_index)
         except Exception:
             self._fail(Failure())  # as in `_process`
 
+    def _read_while_saving(self) -> None:
+        """Make progress on linearizable reads and lease renewals, which do not depend on the WAL save."""
+        if self.reads.arrived:
+            self._begin_reads()
+        while not self._stopped:
+            states, messages = self._raft.take_reads()
+            if messages:
+                self._peers.send(messages)
+            if not states:
+                return
+            try:
+                self._answer_reads(states)  # may ask for the next read index
+            except Exception:
+                self._fail(Failure())
+
     @property
     def _saves(self) -> bool:
         """
-        Whether heartbeats may be sent during the WAL save in flight; their term must be durable.
+        Whether heartbeats and reads may proceed during the WAL save in flight; the term must be durable.
 
-        A leader whose disk stalls for an election timeout stops sending them, so that it is replaced.
+        A leader whose disk stalls for an election timeout stops its heartbeats, so that it is replaced.
         """
         raft = self._raft
         return (
