@@ -320,14 +320,14 @@ class LifeTests(ServiceCase):
 
     @inlineCallbacks
     def test_embedded_scheduling(self) -> Any:
-        """Only a standalone member polls for requests and yields the CPU."""
+        """No member busy-polls, and only a standalone member yields the CPU."""
         for standalone in (False, True):
             self.patch(yielding, "standalone", standalone)
             etcd = yield self.started()
             turn = etcd.client_ports[0].factory.turn
             with mock.patch("os.sched_yield") as sched_yield:
                 turn._give_way()
-            self.assertEqual((standalone, standalone), (turn._polls > 0, sched_yield.called))
+            self.assertEqual((0, standalone), (turn._polls, sched_yield.called))
             yield etcd.stopService()
 
     @inlineCallbacks
@@ -736,7 +736,7 @@ class FsyncTests(ServiceCase):
     def test_auto_measures(self) -> Any:
         """A disk that takes more than the limit begins with a thread, and says so; a fast one does not."""
         thread, here = "a thread, while the disk is slow", "the reactor, unless the disk is busy"
-        for seconds, place in ((0.0051, thread), (0.0049, here)):
+        for seconds, place in ((0.0008, thread), (0.0006, here)):
             self.patch(disk, "median_sync_seconds", lambda *_, seconds=seconds: seconds)
             with capturedLogs() as events:
                 etcd = yield self.started()

@@ -67,7 +67,6 @@ from twistedetcd.util.monotonic import steady
 
 IN_USE_POLL_SECONDS = 0.1  # interval between attempts to lock the data directory
 MEGABYTE = 1 << 20
-BUSY_POLLS = 64  # idle reactor iterations, about 15 µs each
 _CPUS = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 HASHERS = max(1, _CPUS - 1)  # bcrypt threads; one CPU is left to the reactor
 
@@ -340,7 +339,6 @@ class EtcdService(MultiService):
             run_in_hasher=self._thread_pool("hasher", HASHERS).run,
             audit=self._audit_log(),
             call_links=[*(partial(_constant, one) for one in interceptors), *self._call_links],
-            busy_polls=BUSY_POLLS if yielding.standalone else 0,
             give_way=yielding.GivingWay(),
         )
         assembly = Assembly(config, host, self._closers)

@@ -20,7 +20,13 @@ from twistedetcd.raft.types import ConfState, Entry, EntryType, HardState
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.wal import entry
 from twistedetcd.util.latency import TIMES
-from twistedetcd.wal.log import BUSY_SECONDS, BUSY_SYNC_SECONDS, SegmentedWAL
+from twistedetcd.wal.log import (
+    BUSY_SECONDS,
+    BUSY_SYNC_SECONDS,
+    RECENT_SYNCS,
+    STALL_PAUSE_SECONDS,
+    SegmentedWAL,
+)
 from twistedetcd.wal.opening import LogOptions, exists
 from twistedetcd.wal.reading import WALReader, verify
 from twistedetcd.wal.record import ENTRY, STATE
@@ -315,6 +321,47 @@ class CutTests(LogCase):
         now[0] += BUSY_SECONDS
         saved_here(0)
         wal.close()
+
+    def threaded(self, *steps: tuple[float, float]) -> list[bool]:
+        """Save once per (idle time, fsync time); return whether each save used the thread."""
+        now, used = [0.0], []
+
+        def run_sync(job):
+            used[-1] = True
+            return execute(job)
+
+        def delay(what, path):
+            now[0] += seconds * (what == "sync" and path.endswith(".wal"))
+
+        wal = self.create(
+            LogOptions(
+                run_in_worker=execute, run_sync=run_sync, disk_busy=lambda: False, seconds=lambda: now[0]
+            )
+        )
+        self.disk.before.append(delay)
+        for index, step in enumerate(steps, 1):
+            idle, seconds = step
+            now[0] += idle
+            used.append(False)
+            self.successResultOf(wal.save(None, [entry(index)]))
+        wal.close()
+        return used
+
+    def test_network_volume(self) -> None:
+        """Fsyncs of a millisecond stay in the thread, even after idle periods, until the disk is fast."""
+        slow, quick, count = (100.0, 0.001), (0.0, 0.0002), RECENT_SYNCS
+        used = self.threaded(*[slow] * count, *[quick, slow] * count, *[quick] * count)
+        self.assertEqual({True}, set(used[count : 3 * count]))
+        self.assertFalse(used[-1])
+
+    def test_outliers(self) -> None:
+        """A minority of slower fsyncs does not move a fast disk to the thread."""
+        self.assertNotIn(True, self.threaded(*[(0.0, 0.0002), (0.0, 0.0002), (0.0, 0.004)] * 30))
+
+    def test_stall(self) -> None:
+        """After one stall, later stalls do not block the reactor, however fast the disk is in between."""
+        used = self.threaded((0.0, 1.0), *[(5.0, 0.0)] * 20, (0.0, 1.0), (STALL_PAUSE_SECONDS, 0.0))
+        self.assertEqual([False, *[True] * 21, False], used)
 
     def test_size(self) -> None:
         """The size is that of the files, the prepared one included, after a restart too."""

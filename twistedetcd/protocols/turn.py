@@ -40,9 +40,8 @@ class Turn:
 
     Args:
         clock: Schedules the flush.
-        polls: Iterations to busy-poll for a sequential client's next call, since waking from sleep takes
-            longer than responding.  There is no polling while a call waits for other processes, which may
-            need the CPU.
+        polls: Iterations to busy-poll for a sequential client's next call.  This helps only with a dedicated
+            core, and raises tail latency otherwise, so members do not poll.
         give_way: Yields the CPU after a response to a single client, before background work.
     """
 

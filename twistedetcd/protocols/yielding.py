@@ -19,7 +19,7 @@ LONG_SECONDS = 0.001
 LONG_PAUSE_SECONDS = 10.0
 """How long yielding is suspended after it was found to be slow."""
 standalone = False
-"""Set by `twistedetcd.tap`.  Yielding and busy polling are off otherwise, to spare the application."""
+"""Set by `twistedetcd.tap`.  Yielding is off otherwise, to spare the application."""
 
 GiveWay: TypeAlias = Callable[[], None]
 """Called after work that other processes wait for, and before work that they do not wait for."""

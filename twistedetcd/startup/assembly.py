@@ -112,7 +112,7 @@ class Assembly:
         self._config = config
         self._host = host
         self._appliers = ApplierPlugins(config.applier)
-        self.turn = Turn(host.clock, host.busy_polls, host.give_way)
+        self.turn = Turn(host.clock, give_way=host.give_way)
         self.disk: Disk = Disk(
             config,
             host.files,

@@ -53,7 +53,7 @@ from twistedetcd.snap.stores import Images
 from twistedetcd.startup.initial_cluster import JoinInfo, initial_cluster_of
 from twistedetcd.startup.wal_selection import log_of
 from twistedetcd.util.work import SLICE_KEYS, finish
-from twistedetcd.wal.log import BUSY_SECONDS, BUSY_SYNC_SECONDS
+from twistedetcd.wal.log import BUSY_SECONDS, INLINE_SYNC_SECONDS
 from twistedetcd.wal.opening import LogOptions, make_directory
 from twistedetcd.wire import Metadata, decode_metadata, encode_metadata
 
@@ -415,7 +415,7 @@ def _busy_until(config: Config, files: IFiles, clock: IReactorTime, directory: s
         seconds = median_sync_seconds(files, directory, clock.seconds)
     except OSError:
         return -inf  # the WAL will hit the same error and report the file
-    is_slow = seconds > BUSY_SYNC_SECONDS
+    is_slow = seconds > INLINE_SYNC_SECONDS
     _log.info(
         "WAL fsync takes {milliseconds} ms; running it in {place}",
         milliseconds=round(seconds * 1000, 3),

@@ -55,8 +55,6 @@ class Host:
     """The member's identity in the cluster that it joins; see `twistedetcd.startup.disk.must_join`."""
     replacement: Callable[[str], Replacement] | None = None
     """Creates a replacement for the backend in a directory, for defragmentation."""
-    busy_polls: int = 0
-    """Reactor iterations spent polling for a sequential client's next request."""
     run_in_hasher: RunInThread = execute
     """Runs CPU-intensive password hashing."""
     audit: Log | None = None

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
+from queue import SimpleQueue
 from threading import Thread
 from typing import Any
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
-from twisted.internet.threads import deferToThreadPool
 from twisted.python.failure import Failure
-from twisted.python.threadpool import ThreadPool
 
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
@@ -32,31 +30,62 @@ def run_detached(reactor: Any, work: Callable[[], Any]) -> Deferred[Any]:
 
 
 class ThreadPoolService(Service):
-    """A single-use pool of daemon threads; ``in_flight`` counts its unfinished jobs."""
+    """
+    A single-use pool of daemon threads; ``in_flight`` counts its unfinished jobs.
+
+    Clients wait for the handoff of every WAL fsync, so this uses a bare queue: Twisted's ``ThreadPool`` runs
+    its bookkeeping in the worker, which then holds the GIL just when the reactor wakes up for the result.
+    """
 
     def __init__(self, reactor: Any, name: str, threads: int = 1) -> None:
         self.setName(name)
         self.in_flight = 0
         self._reactor = reactor
-        self._pool = ThreadPool(minthreads=0, maxthreads=threads, name=f"twistedetcd {name}")
-        self._pool.threadFactory = partial(Thread, daemon=True)  # type: ignore[assignment]
+        self._jobs: SimpleQueue[tuple[Callable[[], Any], Deferred[Any]] | None] = SimpleQueue()
+        self._threads: list[Thread] = []
+        self._threads_max = threads
 
     def startService(self) -> None:
         super().startService()
-        self._pool.start()
+        self._grow()
 
     def stopService(self) -> Any:
+        """Block until the queued jobs have run."""
         super().stopService()
-        self._pool.stop()
+        for _ in self._threads:
+            self._jobs.put(None)
+        while self._threads:
+            self._threads.pop().join()
 
     def run(self, work: Callable[[], Any]) -> Deferred[Any]:
         """Run ``work`` in a thread and return its result."""
+        done: Deferred[Any] = Deferred()
         self.in_flight += 1
-        return deferToThreadPool(self._reactor, self._pool, work).addBoth(self._finished)
+        self._grow()
+        self._jobs.put((work, done))
+        return done
 
-    def _finished(self, result: Any) -> Any:
+    def _grow(self) -> None:
+        while self.running and len(self._threads) < min(self.in_flight, self._threads_max):
+            thread = Thread(target=self._serve, name=f"twistedetcd {self.name}", daemon=True)
+            thread.start()
+            self._threads.append(thread)
+
+    def _serve(self) -> None:
+        for work, done in iter(self._jobs.get, None):
+            try:
+                result = work()
+            except BaseException:
+                result = Failure()
+            self._reactor.callFromThread(self._finished, done, result)
+            del work, done, result  # an idle thread must not keep a large batch alive
+
+    def _finished(self, done: Deferred[Any], result: Any) -> None:
         self.in_flight -= 1
-        return result
+        if isinstance(result, Failure):
+            done.errback(result)
+        else:
+            done.callback(result)
 
 
 class TracingService(ThreadPoolService):

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os.path
 from collections.abc import Sequence
+from math import inf
 
 from twisted.internet.defer import Deferred, execute, fail, succeed
 from twisted.logger import Logger
@@ -30,6 +31,14 @@ from twistedetcd.wire import SnapshotRecord, encode_entries, encode_hard_state, 
 
 SLOW_SYNC_SECONDS = 1.0
 """An fsync that takes longer than this is logged as a warning."""
+INLINE_SYNC_SECONDS = 0.0007
+"""The longest typical fsync for the reactor thread.  Above it, the handoff to a thread adds little."""
+RECENT_SYNCS = 16
+"""After half this many fsyncs in a row on the other side of that limit, the choice of thread follows."""
+STALL_SECONDS = 0.25
+"""An fsync this long would delay heartbeats, and a disk that has stalled once is likely to stall again."""
+STALL_PAUSE_SECONDS = 600.0
+"""How long fsyncs stay off the reactor thread after a stall."""
 BUSY_SYNC_SECONDS = 0.005
 """Average fsync latency above which the disk is considered busy: the next fsync may take a second."""
 BUSY_SECONDS = 10.0
@@ -56,6 +65,9 @@ class SegmentedWAL:
         self._segment_bytes = options.segment_bytes
         self._run_sync = options.run_sync
         self._latency = Latency(BUSY_SYNC_SECONDS, BUSY_SECONDS, options.busy_until)
+        # Slow fsyncs minus quick ones, from 0 to RECENT_SYNCS.  Unlike an average, it ignores outliers.
+        self._slow_syncs = 0
+        self._stalled_until = -inf
         self._disk_busy = options.disk_busy
         self._run_in_worker = options.run_in_worker
         self._seconds = options.seconds
@@ -267,8 +279,9 @@ class SegmentedWAL:
         """Return the thread runner for the next fsync, or ``None`` to fsync in the calling thread."""
         if self._run_sync is None:
             return None
-        is_busy = self._seconds() < self._latency.slow_until or self._disk_busy()
-        return self._run_sync if is_busy else None
+        now = self._seconds()
+        is_slow = self._slow_syncs > RECENT_SYNCS // 2 or now < self._stalled_until
+        return self._run_sync if is_slow or now < self._latency.slow_until or self._disk_busy() else None
 
     def _begin_writing(self) -> None:
         assert not self._busy, "one writer: wait for each Deferred before the next call"
@@ -296,6 +309,12 @@ class SegmentedWAL:
             return
         self.sync_seconds.add(waited)
         self._latency.took(waited, synced)
+        if waited > INLINE_SYNC_SECONDS:
+            self._slow_syncs = min(self._slow_syncs + 1, RECENT_SYNCS)
+        elif self._slow_syncs:
+            self._slow_syncs -= 1
+        if waited > STALL_SECONDS:
+            self._stalled_until = synced + STALL_PAUSE_SECONDS
         if waited > SLOW_SYNC_SECONDS:
             log_event(
                 self._log.warn,
