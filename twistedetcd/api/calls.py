@@ -127,14 +127,21 @@ def refuse(call: Rejectable, error: EtcdError) -> None:
     call.fail(error.code, error.message)
 
 
-def method(member: EtcdServer, request_class: type[Message], handle: Handler) -> Method:
-    """Build a unary method that parses the request, checks the metadata and calls ``handle``."""
+def method(
+    member: EtcdServer, request_class: type[Message], handle: Handler, canonicalize: bool = True
+) -> Method:
+    """
+    Build a unary method that parses the request, checks the metadata and calls ``handle``.
+
+    Without ``canonicalize``, ``handle`` gets the client's own bytes, which it must not propose.
+    """
     parse = request_class.FromString
 
     def unary(call: ServerCall, raw: bytes) -> None:
         try:
             message = parse(raw)
-            raw = canonical(message)
+            if canonicalize:
+                raw = canonical(message)
             if call.request.terms is not None:
                 check_metadata(member, call.request.terms)
             handle(call, raw, message)
@@ -237,6 +244,8 @@ def serve(
             reading = member.read_slowly(response, requests, call)
             call.on_cancelled = partial(_give_up, reading, call.on_cancelled)
             answer(call, reading, call.reply_in_parts)
+    if call.done:
+        call.again = None  # a reference cycle would leave every request to the garbage collector
 
 
 def _serve_unchecked(

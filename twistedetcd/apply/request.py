@@ -148,10 +148,14 @@ def read_put(raw: bytes) -> Put:
     return PutRequest.FromString(raw)
 
 
-def canonical(message: Message) -> bytes:
-    """Strip a parsed request of its unknown fields, in place, and return its canonical encoding."""
+def canonical(message: Message, is_flat: bool = False) -> bytes:
+    """
+    Strip a parsed request of its unknown fields, in place, and return its canonical encoding.
+
+    ``is_flat`` skips the search for nested transactions, if the caller knows that there are none.
+    """
     message.DiscardUnknownFields()
-    if type(message) is TxnRequest:
+    if not is_flat and type(message) is TxnRequest:
         _strip_nested(message)
     return message.SerializeToString()
 

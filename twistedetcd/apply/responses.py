@@ -27,11 +27,12 @@ _PUT_OPERATION_STARTS = tuple(
     RESPONSE_PUT + varint(length + 3) + _HEADER + varint(length + 1) + b"\x18" for length in range(11)
 )
 
-_FAILED_PUT = tuple(
+_PUT_RESPONSE_STARTS = tuple(
     _RESPONSES + varint(len(start) + length) + start for length, start in enumerate(_PUT_OPERATION_STARTS)
 )
-"""Prefixes of a ``TxnResponse`` body whose failure branch was a single put, by revision length."""
-_SUCCEEDED_PUT = tuple(b"\x10\x01" + start for start in _FAILED_PUT)
+"""The same prefixes as items of a ``TxnResponse``."""
+
+_INNER_HEADER_STARTS = tuple(_HEADER + varint(length + 1) + b"\x18" for length in range(11))
 
 _UINT64 = (1 << 64) - 1  # mask for two's complement encoding
 
@@ -81,16 +82,11 @@ class Header:
 
 def inner_header(revision: int) -> bytes:
     """Encode the revision-only header of an operation inside a transaction."""
-    return delimited(_HEADER, b"\x18" + varint(revision))
+    encoded = varint(revision)
+    return _INNER_HEADER_STARTS[len(encoded)] + encoded
 
 
 EMPTY_HEADER = b"\x0a\x00"  # used by nested transactions
-
-
-def put_operation(revision: int) -> bytes:
-    """Encode the ``ResponseOp`` of a put without ``prev_kv``."""
-    encoded = varint(revision)
-    return _PUT_OPERATION_STARTS[len(encoded)] + encoded
 
 
 def get_operation(revision: int, record: bytes | None) -> bytes:
@@ -185,10 +181,12 @@ def txn_parts(header: bytes, succeeded: bool, responses: Sequence[bytes]) -> lis
     return parts
 
 
-def txn_put_response(header: bytes, succeeded: bool, revision: int) -> bytes:
-    """Encode the ``TxnResponse`` for a branch with a single put and no ``prev_kv``."""
+def txn_put_response(header: bytes, succeeded: bool, revision: int, puts: int = 1) -> bytes:
+    """Encode the ``TxnResponse`` for a branch that has only puts without ``prev_kv``."""
     encoded = varint(revision)
-    return header + (_SUCCEEDED_PUT if succeeded else _FAILED_PUT)[len(encoded)] + encoded
+    return (
+        header + (b"\x10\x01" if succeeded else b"") + (_PUT_RESPONSE_STARTS[len(encoded)] + encoded) * puts
+    )
 
 
 def txn_response(header: bytes, succeeded: bool, responses: Sequence[bytes]) -> bytes:

@@ -144,19 +144,15 @@ class StoreApplier:
         succeeded = txn.all_hold(self._store, compares)
         if succeeded is not None:
             operations = success if succeeded else failure
-            if len(operations) == 1:
-                kind, operation = operations[0]
-                if kind == txn.PUT:
-                    revision = self._put_fast(operation)
-                    if revision:
-                        header = self._header.field(revision, entry.term)
-                        return responses.txn_put_response(header, succeeded, revision)
-                elif kind == txn.RANGE and txn.is_get(operation):
-                    records, _ = self._store.range(operation.key, None)
-                    revision = self._store.revision
-                    result = responses.get_operation(revision, records[0] if records else None)
-                    header = self._header.field(revision, entry.term)
-                    return responses.txn_response(header, succeeded, [result])
+            if len(operations) == 1 and operations[0][0] == txn.PUT:
+                revision = self._put_fast(operations[0][1])
+                if revision:
+                    return responses.txn_put_response(
+                        self._header.field(revision, entry.term), succeeded, revision
+                    )
+            elif txn.are_gets(operations):
+                results = txn.get_all(self._store, operations)
+                return responses.txn_response(self._current_header(entry), succeeded, results)
             elif txn.are_plain_puts(operations):
                 return self._put_all(operations, succeeded, entry)
         return begin(self._transacting(parts, succeeded, entry))
@@ -170,8 +166,8 @@ class StoreApplier:
         for _, put in puts:
             transaction.put(put.key, put.value, 0)
         revision = transaction.end()
-        results = [responses.put_operation(revision)] * len(puts)
-        return responses.txn_response(self._header.field(revision, entry.term), succeeded, results)
+        header = self._header.field(revision, entry.term)
+        return responses.txn_put_response(header, succeeded, revision, len(puts))
 
     def _transacting(self, parts: Transaction, succeeded: bool | None, entry: Entry) -> Work[bytes]:
         pace, store = Pace(), self._store

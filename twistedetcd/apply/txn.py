@@ -16,11 +16,11 @@ from google.protobuf.message import Message
 
 from twistedetcd.apply import responses
 from twistedetcd.apply.ranges import find, interval_end
-from twistedetcd.apply.request import PlainPut
+from twistedetcd.apply.request import PlainPut, Put
 from twistedetcd.errors import CompactedError, FutureRevisionError, KeyNotFoundError
 from twistedetcd.interfaces import IKV, IReadView, ITransaction, Work
 from twistedetcd.pb.kv_pb2 import KeyValue
-from twistedetcd.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
+from twistedetcd.pb.rpc_pb2 import Compare, RequestOp, TxnRequest
 from twistedetcd.util.intervals import Intervals
 from twistedetcd.util.work import SLICE_KEYS, Pace
 
@@ -59,7 +59,7 @@ RANGE, PUT, DELETE_RANGE, TXN = "request_range", "request_put", "request_delete_
 Operation = tuple[str | None, Any]
 """
 A ``RequestOp`` field name (``None`` if unset) and its request. For a nested transaction the request is a
-`Transaction`, or a `Path` once its branch is chosen.
+`Transaction`, or a `Path` once its branch is chosen. A put with only a key and a value is a `PlainPut`.
 """
 
 
@@ -91,7 +91,14 @@ def take_apart(request: TxnRequest, operations_max: int = sys.maxsize) -> Transa
         untouched: Any = (compares, success, failure)
         return Transaction(*untouched)
     # A slice of a repeated field is a list, made faster than by iteration.
-    return Transaction(compares[:], _operations(success[:], left), _operations(failure[:], left))
+    return Transaction(
+        compares[:], _operations(success[:], left), _operations(failure[:], left) if failure else ()
+    )
+
+
+def is_flat(transaction: Transaction) -> bool:
+    """Return whether neither branch has a nested transaction."""
+    return TXN not in dict(transaction.success) and TXN not in dict(transaction.failure)
 
 
 def apart(request: TxnRequest | Transaction) -> Transaction:
@@ -135,7 +142,9 @@ def _operations(operations: Sequence[RequestOp], operations_max: int) -> Sequenc
     for operation in operations:
         kind = operation.WhichOneof("request")
         if kind == PUT:
-            parts.append((PUT, operation.request_put))
+            put = operation.request_put
+            has_options = put.lease or put.prev_kv or put.ignore_value or put.ignore_lease
+            parts.append((PUT, put if has_options else PlainPut(put.key, put.value)))
         elif kind is None:
             parts.append((None, None))
         else:
@@ -233,7 +242,7 @@ def _matches(compare: Compare, item: KeyValue) -> bool:
     return holds(get(item), get(compare)) if get is not None else holds(0, 0)
 
 
-def check(store: IReadView, path: Path, check_put: Callable[[PutRequest], None]) -> None:
+def check(store: IReadView, path: Path, check_put: Callable[[Put], None]) -> None:
     """
     Refuse a transaction if an operation on the path taken would fail.
 
@@ -248,12 +257,7 @@ def check(store: IReadView, path: Path, check_put: Callable[[PutRequest], None])
     deleted: Intervals | None = None  # keys deleted and not put again; allocated on the first delete
     for kind, request in _flattened(path):
         if kind == RANGE:
-            revision = request.revision
-            if revision > store.revision:
-                raise FutureRevisionError
-            # A negative revision counts as compacted here, although a plain range treats it as current.
-            if revision and revision < store.compact_revision:
-                raise CompactedError
+            _check_revision(store, request.revision)
         elif kind == PUT:
             key = request.key
             # As in etcd, ignore_value and ignore_lease require the key to exist before the transaction. It
@@ -271,6 +275,14 @@ def check(store: IReadView, path: Path, check_put: Callable[[PutRequest], None])
             deleted.add(request.key, request.key + b"\0" if end is None else end or None)
 
 
+def _check_revision(store: IReadView, revision: int) -> None:
+    if revision > store.revision:
+        raise FutureRevisionError
+    # A negative revision counts as compacted here, although a plain range treats it as current.
+    if revision and revision < store.compact_revision:
+        raise CompactedError
+
+
 def _flattened(path: Path) -> Iterator[Operation]:
     for kind, request in path.operations:
         if kind == TXN:
@@ -281,20 +293,36 @@ def _flattened(path: Path) -> Iterator[Operation]:
 
 def are_plain_puts(operations: Sequence[Operation]) -> bool:
     """Return whether the operations are all plain puts, and few enough to apply without yielding."""
-    plain = len(operations) <= SLICE_KEYS
+    return len(operations) <= SLICE_KEYS and {type(request) for _, request in operations} <= {PlainPut}
+
+
+def are_gets(operations: Sequence[Operation]) -> bool:
+    """Return whether each operation reads one whole key, and they are few enough to run without yielding."""
     for kind, request in operations:
-        plain = plain and kind == PUT and is_plain(request)
-    return plain
+        if (
+            kind != RANGE
+            or request.range_end
+            or request.keys_only
+            or request.count_only
+            or request.min_mod_revision
+            or request.max_mod_revision
+            or request.min_create_revision
+            or request.max_create_revision
+        ):
+            return False
+    return len(operations) <= SLICE_KEYS // 2
 
 
-def is_get(request: RangeRequest) -> bool:
-    """Return whether a range request sets only its key."""
-    return bool(request.key) and len(request.ListFields()) == 1
-
-
-def is_plain(put: PutRequest) -> bool:
-    """Return whether a put sets only its key and value."""
-    return not (put.lease or put.prev_kv or put.ignore_value or put.ignore_lease)
+def get_all(store: IReadView, gets: Sequence[Operation]) -> list[bytes]:
+    """Check and execute operations that satisfy `are_gets`; return their encoded ``ResponseOp`` messages."""
+    results = []
+    for _, request in gets:
+        revision = request.revision
+        if revision:
+            _check_revision(store, revision)
+        records, _ = store.range(request.key, None, revision)
+        results.append(responses.get_operation(store.revision, records[0] if records else None))
+    return results
 
 
 def carry_out(view: Any, path: Path, pace: Pace) -> Work[list[bytes]]:
@@ -340,12 +368,12 @@ def is_read_only(transaction: Transaction) -> bool:
     for kind, _ in transaction.success:
         if kind != RANGE:
             return False
-    return all(kind == RANGE for kind, _ in transaction.failure)
+    return not transaction.failure or all(kind == RANGE for kind, _ in transaction.failure)
 
 
 def is_serializable(transaction: Transaction) -> bool:
     """Return whether every range in a read-only transaction is serializable."""
-    return all(request.serializable for _, request in (*transaction.success, *transaction.failure))
+    return False not in [request.serializable for _, request in (*transaction.success, *transaction.failure)]
 
 
 def read(view: ITransaction, transaction: Transaction) -> Work[tuple[bool, list[bytes]]]:

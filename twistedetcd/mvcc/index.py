@@ -30,8 +30,8 @@ from twistedetcd.util.varint import number_of, varint
 _NUMBER = Struct(">q")  # signed, because PyPy packs unsigned values through slow big integers
 _SMALL_VERSIONS = tuple(_NUMBER.pack(version) for version in range(0x80))
 _SLOT = RECORD_KEY_BYTES + 1  # a record key, padded where there is no tombstone mark
-_NO_MARK = b"\0"
 _KEY = slice(0, RECORD_KEY_BYTES)
+_to_slot = Struct(f"{RECORD_KEY_BYTES}sx").pack  # truncates an entry to its record key, and adds no mark
 _record_key = itemgetter(_KEY)
 _CREATED_AT = RECORD_KEY_BYTES + 8
 _MAIN_BYTES_MAX = 9  # a main revision has 63 bits
@@ -70,22 +70,18 @@ class Index:
 
         ``created`` is the put's revision as a varint; it becomes the create revision if the key is new.
         """
-        if self._compared is None:
-            before = self._live.get(key)
-        else:
-            compared, before = self._compared
-            self._compared = None
-            if compared != key:
-                before = self._live.get(key)
+        compared, self._compared = self._compared, None
+        before = compared[1] if compared is not None and compared[0] == key else None
         if before is None:
-            self._live[key] = record_key
-            self._recent.append((record_key, key, 1))
-            return created, 1
+            before = self._live.setdefault(key, record_key)  # a new key needs only this one search
+            if before is record_key:
+                self._recent.append((record_key, key, 1))
+                return created, 1
         slots = self._past.get(key)
         if slots is None:
-            self._past[key] = bytearray(before[_KEY] + _NO_MARK)
+            self._past[key] = bytearray(_to_slot(before))
         else:
-            slots += before[_KEY] + _NO_MARK
+            slots += _to_slot(before)
         if len(before) == RECORD_KEY_BYTES:
             created, version = varint(main_of(before)), 2
         else:
@@ -99,8 +95,7 @@ class Index:
         before = self._live.pop(key, None)
         if before is None:
             return False
-        self._retire(key, before[_KEY] + _NO_MARK)
-        self._retire(key, record_key + TOMBSTONE)
+        self._retire(key, _to_slot(before) + record_key + TOMBSTONE)
         self._recent.append((record_key, key, -1))
         return True
 
@@ -175,7 +170,7 @@ class Index:
             return  # the common case: a new key
         before = self._live.pop(key, None)
         if before is not None:
-            self._retire(key, before[_KEY] + _NO_MARK)
+            self._retire(key, _to_slot(before))
         if is_put:
             self._live[key] = entry
         else:

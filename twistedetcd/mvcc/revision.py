@@ -48,17 +48,11 @@ def main_of(key: bytes) -> int:
 
 def record(key: bytes, created: bytes, modified: bytes, version: int, value: bytes, lease: int) -> bytes:
     """Encode a put's record exactly as protobuf would, but faster.  The revisions are given as varints."""
-    length = len(key)
-    start = b"\n%b%b\x10%b\x18%b\x20%b" % (
-        _LENGTHS[length] if length < 1024 else varint(length),
-        key,
-        created,
-        modified,
-        _LENGTHS[version] if version < 1024 else varint(version),
-    )
-    if value:
-        length = len(value)
-        start = b"%b*%b%b" % (start, _LENGTHS[length] if length < 1024 else varint(length), value)
+    length, size = len(key), len(value)
+    key_start = _KEY_STARTS[length] if length < _TABULATED else b"\n" + varint(length)
+    counted = _VERSIONS[version] if version < _TABULATED else b"\x20" + varint(version)
+    value_start = _VALUE_STARTS[size] if size < _TABULATED else b"*" + varint(size)
+    start = b"".join((key_start, key, b"\x10", created, b"\x18", modified, counted, value_start, value))
     return start + b"\x30" + varint(lease & _UINT64) if lease else start
 
 
@@ -75,5 +69,8 @@ def key_of(record: bytes) -> bytes:
     return key
 
 
-_LENGTHS = tuple(varint(length) for length in range(1024))
+_TABULATED = 1024
+_KEY_STARTS = tuple(b"\n" + varint(length) for length in range(_TABULATED))
+_VERSIONS = tuple(b"\x20" + varint(version) for version in range(_TABULATED))
+_VALUE_STARTS = (b"", *(b"*" + varint(size) for size in range(1, _TABULATED)))  # an empty value is omitted
 _UINT64 = 2**64 - 1

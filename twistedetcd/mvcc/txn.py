@@ -88,19 +88,19 @@ class ReadTransaction:
 class WriteTransaction:
     """Writes one main revision.  Changes are indexed immediately, but hidden from readers until `end`."""
 
-    __slots__ = ("_deletes", "_index", "_noted", "_pending", "_store", "begin", "changes")
+    __slots__ = ("_deletes", "_index", "_modified", "_noted", "_pending", "_store", "begin", "changes")
 
     def __init__(self, store: Store, index: Index, pending: Pending) -> None:
         self._store = store
         self._index = index
         self._pending = pending
         self.begin: int = store.revision
+        self._modified = varint(self.begin + 1)
         self.changes = self._deletes = 0
         self._noted: Changes | None = None if store.changes is None else []
 
     def put(self, key: bytes, value: bytes, lease: int) -> int:
-        revision = self.begin + 1
-        modified = varint(revision)
+        revision, modified = self.begin + 1, self._modified
         record_key = _record_key(revision, self.changes)
         created, version = self._index.put(key, record_key, modified)
         record = _record(key, created, modified, version, value, lease)

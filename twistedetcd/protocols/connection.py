@@ -16,6 +16,7 @@ from twistedetcd.protocols.grpc import web
 from twistedetcd.protocols.grpc.calls import Call
 from twistedetcd.protocols.http2.keepalive import Lifetime, PingStrikes, Verdict
 from twistedetcd.protocols.tcp import send_at_once
+from twistedetcd.protocols.timeouts import ROUND_SECONDS
 from twistedetcd.protocols.tls.certificates import common_name
 from twistedetcd.protocols.writing import has_room, read_now, write_now
 
@@ -157,7 +158,8 @@ class GRPCProtocol(Protocol):
             self.drain()
         elif verdict is Verdict.ABORT:
             self.transport.abortConnection()
-        if draining or not self._reading or self.grpc.busy:
+        is_active = now - self._lifetime.heard_at < ROUND_SECONDS  # it would be woken again at once
+        if is_active or draining or not self._reading or self.grpc.busy:
             return None
         return min(self.grpc.deadline, self._lifetime.due_at)
 

@@ -102,6 +102,11 @@ class OOBTree(Generic[Key, Value]):
         self[key] = value
         return 1
 
+    def setdefault(self, key: Key, value: Value) -> Value:
+        """Insert a key and value unless the key exists; return the key's value."""
+        self.insert(key, value)
+        return self._values[key]
+
     def pop(self, key: Key, default: Any = _ABSENT) -> Any:
         """
         Remove a key and return its value.

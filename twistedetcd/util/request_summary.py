@@ -53,7 +53,7 @@ def subjects(requests: Iterable[Message]) -> Iterator[dict[str, str | int]]:
 
 def in_short(requests: Iterable[Message]) -> str:
     """Return a JSON summary of requests for logging, truncated to ten entries."""
-    return json.dumps(list(islice(subjects(requests), _FEW)))
+    return json.dumps(list(islice(subjects(islice(requests, 2 * _FEW)), _FEW)))
 
 
 def _text(data: bytes) -> str:

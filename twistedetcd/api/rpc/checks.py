@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from twistedetcd.apply.request import Put
+from twistedetcd.apply.request import PlainPut, Put
 from twistedetcd.apply.txn import DELETE_RANGE, PUT, RANGE, TXN, Operation, Transaction
 from twistedetcd.errors import (
     DuplicateKeyError,
@@ -70,7 +70,13 @@ def check_txn(transaction: Transaction, operations_max: int) -> None:
     for branch in transaction[1:]:
         # A single operation cannot conflict with another.
         if len(branch) > 1 or (branch and branch[0][0] == TXN):
-            _check_intervals(branch)
+            kinds = dict(branch)
+            if TXN in kinds or DELETE_RANGE in kinds:
+                _check_intervals(branch)
+            else:
+                keys = [request.key for kind, request in branch if kind == PUT]
+                if len(set(keys)) < len(keys):
+                    raise DuplicateKeyError
 
 
 def _check_operations(transaction: Transaction, operations_max: int) -> None:
@@ -83,7 +89,8 @@ def _check_operations(transaction: Transaction, operations_max: int) -> None:
             raise EmptyKeyError
     for kind, request in (*success, *failure) if failure else success:
         if kind == PUT:
-            check_put(request)
+            if type(request) is not PlainPut or not request.key:
+                check_put(request)
         elif kind == RANGE:
             check_range(request)
         elif kind == DELETE_RANGE:

@@ -51,7 +51,7 @@ class KV:
             "Range": Method(unary=self.range),
             "Put": Method(unary=self.put),
             "DeleteRange": method(member, DeleteRangeRequest, self.delete_range),
-            "Txn": method(member, TxnRequest, self.txn),
+            "Txn": method(member, TxnRequest, self.txn, canonicalize=False),
             "Compact": method(member, CompactionRequest, self.compact),
         }
 
@@ -173,10 +173,12 @@ class KV:
         if txn.is_read_only(transaction):
             self._begin_to_read_txn(call, transaction)
         else:
-            self._access.propose(kinds.TXN, raw, transaction, call)
+            self._access.propose(kinds.TXN, canonical(request, txn.is_flat(transaction)), transaction, call)
 
     def _begin_to_read_txn(self, call: ServerCall, transaction: Transaction) -> None:
-        if txn.is_serializable(transaction):
+        if not txn.is_serializable(transaction):
+            self._member.read(self._read_txn, call, transaction)
+        elif self._auth.enabled:
             self._access.admit(
                 call,
                 lambda caller: self._access.may.txn(caller, transaction),
@@ -186,7 +188,7 @@ class KV:
                 partial(refuse, call),
             )
         else:
-            self._member.read(self._read_txn, call, transaction)
+            self._read_txn(call, transaction)
 
     def _read_txn(self, call: ServerCall, transaction: Transaction) -> None:
         caller = None
@@ -197,6 +199,9 @@ class KV:
         self._serve(call, partial(self._reading_txn, transaction), txn.requests(transaction), caller)
 
     def _reading_txn(self, transaction: Transaction) -> Work[list[bytes]]:
+        if not transaction.compares and txn.are_gets(transaction.success):
+            header = self._header.of_read(self._store.revision, self._apply_loop.term)
+            return responses.txn_parts(header, True, txn.get_all(self._store, transaction.success))
         view = self._store.read()
         try:
             succeeded, results = yield from txn.read(view, transaction)

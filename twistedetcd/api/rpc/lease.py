@@ -198,10 +198,6 @@ class _KeepAlive:
         self._call = call
         self._member = member
         self._access = access
-        self._renew = member.leases.renew
-        self._renew_at_once = member.leases.renew_at_once
-        self._store = member.store
-        self._field = member.header.field
         self._begun: deque[_Renewal] = deque()
         self._waiting: deque[int] = deque()
         self._answering = False
@@ -215,9 +211,10 @@ class _KeepAlive:
             self.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
             return
         if not self._begun and not self._access.auth.enabled:
-            ttl = self._renew_at_once(lease_id)
+            member = self._member
+            ttl = member.leases.renew_at_once(lease_id)
             if ttl is not None:
-                header = self._field(self._store.revision, self._member.applied_term)
+                header = member.header.of_read(member.store.revision, member.apply_loop.term)
                 self._send(lease_response(header, lease_id, ttl))
                 return
         if len(self._begun) < RENEWALS_BEGUN_MAX:
@@ -228,19 +225,20 @@ class _KeepAlive:
             self.end(TooManyRequestsError())
 
     def _begin(self, lease_id: int) -> None:
-        header = self._field(self._store.revision, self._member.applied_term)
+        member = self._member
+        header = member.header.of_read(member.store.revision, member.apply_loop.term)
         renewal = _Renewal(self, lease_id, header)
         self._begun.append(renewal)
         if self._access.auth.enabled:
             self._access.admit(
                 self._call,
                 lambda caller: self._check(caller, lease_id),
-                lambda caller: self._renew(lease_id, renewal),
+                lambda caller: member.leases.renew(lease_id, renewal),
                 self.end,
             )
             return
         try:
-            self._renew(lease_id, renewal)
+            member.leases.renew(lease_id, renewal)
         except EtcdError as error:
             self.end(error)
 

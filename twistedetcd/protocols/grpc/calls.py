@@ -222,6 +222,7 @@ class Call(Stream):
             return True
         else:
             problem = UNREAD
+        self.again = None  # it refers to this call, and the cycle would wait for the garbage collector
         if problem is not None:
             self.fail(Code.RESOURCE_EXHAUSTED, problem)
         return problem is not None
@@ -297,7 +298,8 @@ class Call(Stream):
             ValueError: As for `set_metadata`.
         """
         if not self.done:
-            self._end([(b"grpc-status", b"0"), *checked_metadata(trailers)], b"200")
+            custom = encode(list(checked_metadata(trailers))) if trailers else b""
+            self._end(_OK.trailers + custom, b"200")
 
     def fail(
         self, code: Code, message: str, http_status: bytes = b"200", trailers: Iterable[Header] = ()
@@ -311,7 +313,7 @@ class Call(Stream):
         if not self.done:
             self.request.calls.refused[code] += 1
             status = [(b"grpc-status", b"%d" % code), (b"grpc-message", percent_encoded(message))]
-            self._end([*status, *checked_metadata(trailers)], http_status)
+            self._end(encode([*status, *checked_metadata(trailers)]), http_status)
 
     def refuse(self, refusal: Refusal) -> None:
         """Fail the call because of its request headers."""
@@ -319,15 +321,15 @@ class Call(Stream):
             self._metadata = (ACCEPTED_ENCODINGS,)
         self.fail(*refusal)
 
-    def _end(self, trailers: list[Header], http_status: bytes) -> None:
+    def _end(self, trailers: bytes, http_status: bytes) -> None:
         self.done = True
         self.connection.touch()
         http2 = self.connection.http2
         if self.started:
-            http2.send_trailers(self, encode(trailers))
+            http2.send_trailers(self, trailers)
         else:
             head = [(b":status", http_status), (b"content-type", b"application/grpc")]
-            http2.send_headers(self, encode([*head, *self._metadata, *trailers]), end=True)
+            http2.send_headers(self, encode([*head, *self._metadata]) + trailers, end=True)
         self.connection.forget(self)
 
     def pause(self) -> None:
@@ -354,23 +356,24 @@ class Call(Stream):
         if not self.done:
             self.done = True
             self.request.calls.refused[Code.CANCELLED] += 1
+            notify = self._cancellation_callback()
             if self.connection is not None:
                 self.connection.forget(self)
-            self._notify_cancelled()
+            if notify is not None:
+                notify()
 
     def break_off(self, code: Code, message: str) -> None:
         """Fail the call and notify its handler of the cancellation."""
         if not self.done:
+            notify = self._cancellation_callback()
             self.fail(code, message)
-            self._notify_cancelled()
+            if notify is not None:
+                notify()
 
     def reject(self, code: Code, message: str) -> None:
         """Abort the call because a request message is unacceptable."""
         self.rejected = True
         self.break_off(code, message)
 
-    def _notify_cancelled(self) -> None:
-        if self.receiver is not None:
-            self.receiver.cancelled()
-        elif self.on_cancelled is not None:
-            self.on_cancelled()
+    def _cancellation_callback(self) -> Callable[[], None] | None:
+        return self.on_cancelled if self.receiver is None else self.receiver.cancelled

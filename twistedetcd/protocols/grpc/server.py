@@ -160,7 +160,7 @@ class Connection:
         served = 0
         limit = self._message_bytes_max
         for kind, call, argument in self.http2.receive(data, now):
-            if kind == _OPENED:
+            if kind is _OPENED:
                 call.connection = self
                 request = call.request
                 request.calls.started += 1
@@ -176,7 +176,7 @@ class Connection:
                     continue
                 if request.unary is None:
                     self._open(call)
-            elif kind == _WHOLE:
+            elif kind is _WHOLE:
                 unary = call.request.unary
                 if (
                     unary is not None
@@ -192,13 +192,13 @@ class Connection:
                 else:
                     self._data(call, argument)
                     served += self._ended(call)
-            elif kind == _DATA:
+            elif kind is _DATA:
                 self._data(call, argument)
-            elif kind == _ENDED:
+            elif kind is _ENDED:
                 served += self._ended(call)
-            elif kind == _RESET:
+            elif kind is _RESET:
                 call.cancel()
-            elif kind == _WRITABLE:
+            elif kind is _WRITABLE:
                 self._writable(call)
         if self.http2.out or self.http2.draining:  # a drained connection may have lost its last call
             self.touch()
@@ -225,7 +225,7 @@ class Connection:
         ``reading`` says whether the transport is currently being read.
         """
         for kind, call, _ in self.http2.expire(now, reading):
-            if kind == _RESET:
+            if kind is _RESET:
                 call.cancel()
             else:
                 self.touch()
@@ -267,6 +267,7 @@ class Connection:
             call.partial = None
         if call.receiver is not None:
             self.streaming -= 1
+            call.receiver = None  # it refers to the call, and the cycle would wait for the garbage collector
         elif call in self.postponed:
             del self.postponed[call]
         elif call.request.unary is not None and call.remote_closed and not call.rejected:
@@ -289,7 +290,7 @@ class Connection:
 
     def _open(self, call: Call) -> None:
         request = call.request
-        refusal = refusal_of(request, call.varied)
+        refusal = request.refusal if call.varied is None else refusal_of(request, call.varied)
         if refusal is not None:
             call.request = request._replace(unary=None, stream=None)  # what still comes is dropped
             call.refuse(refusal)

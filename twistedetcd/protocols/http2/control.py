@@ -51,6 +51,7 @@ from twistedetcd.protocols.http2.sending import Sender
 DRAIN_PING = b"draining"
 KEEPALIVE_PING = b"anybody?"
 STREAMS_GIVEN_UP_MAX = 4096  # locally reset streams for which late frames are still tolerated
+_PING_ACK_START = frame(PING, ACK, 0, bytes(8))[:-8]
 _HANDLERS = (  # by frame type
     "_on_data", "_on_headers", "_on_priority", "_on_rst_stream", "_on_settings",
     "_on_push_promise", "_on_ping", "_on_goaway", "_on_window_update", "_on_continuation",
@@ -65,6 +66,13 @@ class Control(Sender):
         streams_max: See `Sender`.
         pings: Enforces the peer's ping rate; ``None`` for no limit.
     """
+
+    __slots__ = (
+        "_allowances", "_block", "_buffer", "_control_replies", "_ends_at", "_last_id", "_now",
+        "_peer_initial_window", "_peer_table_bytes", "_pings", "_pings_unanswered", "_received", "_reset_ids",
+        "_settings_due", "_tiny_updates", "_window_granted", "_window_opened", "_window_updates", "closed",
+        "fault",
+    )  # fmt: skip
 
     def __init__(self, streams_max: int, pings: PingStrikes | None) -> None:
         super().__init__(streams_max)
@@ -246,7 +254,7 @@ class Control(Sender):
         if self._pings is not None:
             answered, self.answered = self.answered, False
             self._pings.pinged(self._now, bool(self.streams), answered)
-        self.out.append(frame(PING, ACK, 0, payload))
+        self.out.append(_PING_ACK_START + payload)
         self._count_control_reply()
 
     def _on_goaway(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
@@ -274,7 +282,8 @@ class Control(Sender):
             self._window_granted += increment
             if self.send_window > WINDOW_MAX:
                 raise ConnectionFaultError(ErrorCode.FLOW_CONTROL_ERROR, "connection window overflow")
-            self._window_opened = True
+            if self._ready:  # Go clients send an update after most responses, although nothing waits for it
+                self._window_opened = True
             return
         self._check_not_idle(stream_id, "WINDOW_UPDATE")
         stream = self.streams.get(stream_id)

@@ -24,14 +24,16 @@ def decode_huffman(data: bytes) -> bytes:
     """Decode a Huffman-coded string, or raise `HuffmanError` if it is malformed."""
     steps = _steps
     state = 0
-    parts = []
+    decoded = bytearray()
     for octet in data:
-        step = steps.get(state | octet) or _step(state | octet)
-        state = step[0]
-        parts.append(step[1])
+        try:
+            state, symbols = steps[state + octet]
+        except KeyError:
+            state, symbols = _step(state + octet)
+        decoded += symbols
     if state not in _MAY_END:
         raise HuffmanError("a Huffman string has invalid padding")
-    return b"".join(parts)
+    return bytes(decoded)
 
 
 def _step(state_and_octet: int) -> tuple[int, bytes]:

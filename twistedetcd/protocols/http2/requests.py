@@ -80,7 +80,9 @@ class RequestReader:
         if self._interpret_varying is not None:
             value = self._cut_varying(headers)
             if value is not None:
-                varied = self._interpret_varying(self._checked(stream_id, value))
+                if problem := value_problem(value):
+                    raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, problem)
+                varied = self._interpret_varying(value)
         if headers != self._last_fields:  # quick, since fields from the table are the same objects
             self._last = self._known(stream_id, headers)
             self._last_fields = headers
@@ -89,13 +91,6 @@ class RequestReader:
         if not self._decoder.touched and len(headers) <= REMEMBERED_FIELDS_MAX:
             self._cache_block(block, request, extra)
         return request, extra
-
-    @staticmethod
-    def _checked(stream_id: int, value: bytes) -> bytes:
-        problem = value_problem(value)
-        if problem:
-            raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, problem)
-        return value
 
     def _known(self, stream_id: int, headers: list[Header]) -> tuple[Any, int | None]:
         """Return the request and content-length for a header list, validating it on a cache miss."""
@@ -122,7 +117,9 @@ class RequestReader:
     def _cut_varying(self, headers: list[Header]) -> bytes | None:
         """Remove and return the varying header; leave it for validation to reject if it is misplaced."""
         varying = self._varying
-        for at in range(len(headers) - 1, -1, -1):  # most clients send it near the end
+        at = len(headers)
+        while at:  # most clients send it near the end
+            at -= 1
             name, value = headers[at]
             if name == varying:
                 if at + 1 < len(headers) and headers[at + 1][0][:1] == b":":

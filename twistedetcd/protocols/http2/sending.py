@@ -49,6 +49,12 @@ class Sender:
         streams_max: The maximum number of concurrent streams.
     """
 
+    # Beyond 30 attributes, CPython gives each connection a dictionary of its own, which is slower.
+    __slots__ = (
+        "_held", "_ready", "_streams_allowed", "_streams_max", "_table_update_due", "answered", "drain_begun",
+        "draining", "out", "out_bytes", "paced_bytes", "send_window", "streams", "waiting_bytes",
+    )  # fmt: skip
+
     def __init__(self, streams_max: int) -> None:
         self.streams: dict[int, Any] = {}
         """Streams whose response is not complete, oldest first."""

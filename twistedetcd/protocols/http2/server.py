@@ -132,7 +132,7 @@ class ServerConnection(Control):
             stop = start + length
             if stop > end:
                 break
-            # Fast paths: a whole body in one frame, a middle frame of a long body, and plain HEADERS.
+            # Fast paths: a whole body in one frame, a frame that does not end its body, and plain HEADERS.
             if kind == DATA and flags <= END_STREAM and self._block is None:
                 stream = streams.get(stream_id)
                 if stream is not None and not stream.remote_closed:
@@ -142,12 +142,8 @@ class ServerConnection(Control):
                         events.append((_WHOLE, stream, data[start:stop]))
                         at = stop
                         continue
-                    if (
-                        not flags
-                        and stream.begun
-                        and stream.due is None
-                        and 0 < length <= stream.receive_window
-                    ):
+                    if not flags and stream.due is None and 0 < length <= stream.receive_window:
+                        stream.begun = True
                         stream.receive_window -= length
                         self._received += length
                         events.append((_DATA, stream, data[start:stop]))
