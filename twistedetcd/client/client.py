@@ -11,6 +11,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from zope.interface import implementer
 
+from twistedetcd.client.channel import CALL_SECONDS
 from twistedetcd.client.channel import connect as connect_channel
 from twistedetcd.client.election import Election
 from twistedetcd.client.inspection import InspectionClient
@@ -43,6 +44,7 @@ from twistedetcd.protocols.tls import TLSOptions
 KV = "/etcdserverpb.KV/"
 RANGE, PUT = KV + "Range", KV + "Put"
 RETRY_SECONDS = 0.2
+REGRANT_SECONDS_MIN = 0.5
 REVOKE_SECONDS = 1.0
 """Maximum time that closing a client waits for its leases to be revoked."""
 T = TypeVar("T")
@@ -255,11 +257,13 @@ class EtcdClient(InspectionClient):
         return Deferred.fromCoroutine(self._lease(LeaseGrantRequest(TTL=ttl_seconds)))
 
     async def _lease(self, request: LeaseGrantRequest) -> Lease:
-        for _ in range(2):  # a grant that waited out an outage may have too little time left for a renewal
+        path, requested_at = "/etcdserverpb.Lease/LeaseGrant", self.clock.seconds()
+        granted = await self.call(path, request)
+        if (waited := self.clock.seconds() - requested_at) >= granted.TTL / 2:
+            # A grant that waited out an outage may have too little time left for a renewal. The second
+            # attempt shares the first one's timeout.
             requested_at = self.clock.seconds()
-            granted = await self.call("/etcdserverpb.Lease/LeaseGrant", request)
-            if self.clock.seconds() - requested_at < granted.TTL / 2:
-                break
+            granted = await self.channel.call(path, request, max(REGRANT_SECONDS_MIN, CALL_SECONDS - waited))
         return self._track(Lease(self.channel, self.clock, granted.ID, granted.TTL, requested_at))
 
     def lock(self, name: str | bytes, ttl_seconds: int = TTL_SECONDS) -> Lock:
