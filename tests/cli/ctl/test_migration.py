@@ -46,6 +46,12 @@ class MigrationTests(CtlCase):
         self.patch(migration, "call_one", call_one)
         self.assertIn("FAIL: the hashes differ", self.run_line("check migration").output)
 
+    def test_leader_last(self):
+        """The advice migrates a follower first, even if the leader is listed before it."""
+        self.pretend_etcd("3.6.17")
+        self.running.member.cluster.add(Member(2**64 - 1, ("http://b:2380",), False, "b", ("http://b:2379",)))
+        self.assertIn("Next step: restart b as", self.run_line("check migration").output)
+
     def test_next_step(self):
         """The advice follows the runbook, in both directions."""
         go, ours = Surveyed(1, "go", False, ETCD), Surveyed(2, "m", False, OURS)
@@ -57,6 +63,7 @@ class MigrationTests(CtlCase):
             (Survey([go, learner], "3.6"), OURS, "ctl member promote 3"),
             (Survey([go, learner], "3.6"), "3.6", "ctl member remove 3"),
             (Survey([go, ours], "3.6"), OURS, "ctl member remove 1"),
+            (Survey([go, ours], "3.6", leader=1), OURS, "ctl member remove 1"),
             (Survey([ours], "3.6"), OURS, "none"),
             (Survey([ours], "3.6"), "3.5", "ctl downgrade enable 3.5"),
             (Survey([ours], "3.5", "3.5"), "3.5", "URL\n  ctl downgrade cancel"),

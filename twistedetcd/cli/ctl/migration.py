@@ -49,6 +49,7 @@ class Survey:
     cluster_version: str = ""
     downgrade: str = ""
     appliers: str = ""
+    leader: int = 0
     problems: list[str] = field(default_factory=list)
 
 
@@ -129,6 +130,7 @@ async def _call_voters(ctl: Invocation, survey: Survey, method: str, request: An
 async def _compare_voters(ctl: Invocation, survey: Survey) -> None:
     statuses = (await _call_voters(ctl, survey, "Maintenance/Status", pb.StatusRequest())).values()
     for status in statuses:
+        survey.leader = status.leader or survey.leader
         survey.problems += [f"the cluster reports {error.strip()}" for error in status.errors]
         if status.downgradeInfo.enabled:
             survey.downgrade = _series(status.downgradeInfo.targetVersion)
@@ -216,7 +218,9 @@ def next_step(survey: Survey, target: str, program: str) -> str:
     stored = [member.storage_version for member in survey.members if survey.downgrade]
     if max([survey.cluster_version, *stored]) > highest:
         return f"wait for the cluster and storage versions to reach {highest}, then run this check again."
-    old, new = remaining[0], OURS if target == OURS else f"etcd {target}"
+    # The leader goes last, so that the migration needs only one election.
+    old = min(remaining, key=lambda member: member.id == survey.leader)
+    new = OURS if target == OURS else f"etcd {target}"
     if len(survey.members) % 2 == 0 and len(remaining) < len(survey.members):
         return step(f"remove {old.name} if its replacement has been promoted:", f"member remove {old.id:x}")
     swap = "restart" if target == OURS else "stop, convert (twistedetcdutl convert --to=etcd) and restart"
