@@ -69,7 +69,7 @@ async def inspect(client: AdminClient, method: str, request: Any, seconds: float
             raise
         raise UnsupportedError(
             "revision times, space usage and client load need the twistedetcdpb.Inspect service, "
-            "which etcd and earlier twistedetcd releases do not have"
+            "which etcd and earlier twistedetcd releases do not have; list only endpoints that have it"
         ) from error
 
 
@@ -115,7 +115,8 @@ class KeyHistory:
             extent = f"begins at {oldest:%Y-%m-%dT%H:%M:%SZ}" if oldest else "is empty"
             raise UnknownTimeError(
                 f"the revision at that time is unknown: this member's time index {extent} and omits periods "
-                "when it was down or had no leader; use a revision from the history, or another member"
+                "when it was down, had no leader, or was led by etcd or an earlier release; "
+                "use a revision from the history, or another member"
             )
         return int(response.revision)
 
