@@ -83,7 +83,7 @@ async def _join(thread: ReactorThread) -> None:
 def _method(
     method: Callable[Concatenate[EtcdClient, P], Deferred[T]],
 ) -> Callable[Concatenate[Client, P], Coroutine[Any, Any, T]]:
-    """Adapt a method of the Twisted client."""
+    """Wrap a method of the Twisted client as an asyncio coroutine method."""
 
     async def call(self: Client, /, *arguments: P.args, **keywords: P.kwargs) -> T:
         thread, client, _ = self._session()
@@ -121,7 +121,7 @@ class Stream(handles.BaseStream[T]):
 
 class Watch(handles.BaseWatch, Stream[Event]):
     """
-    The events of a key range, exactly once and in order.  Raises `CompactedError` if some are gone.
+    A watch that yields events once and in order.  Raises `CompactedError` if some were compacted.
 
     It ends with ``cancel()``, at the end of its ``async with`` block, or once it is no longer referenced.
     """
@@ -160,7 +160,7 @@ class Mirror(handles.BaseMirror):
 
 
 class Lease(handles.BaseLease):
-    """A lease that is kept alive in the background.  Pass its ``id`` to ``put``.  Its block revokes it."""
+    """A lease that is kept alive until its ``async with`` block revokes it.  Pass its ``id`` to ``put``."""
 
     async def revoke(self) -> None:
         """Revoke the lease, which deletes all keys attached to it."""
@@ -202,11 +202,11 @@ class Lease(handles.BaseLease):
 class _Holder(handles.BaseHolder[H]):
     @property
     def lease(self) -> Lease:
-        """The lease of the acquisition.  Once it ends, there may be another holder."""
+        """The lease that backs this lock or leadership.  Once it expires, another client may take over."""
         return Lease(self._thread, self._holder.lease)
 
     async def release(self) -> None:
-        """Let the next candidate take over.  This never affects a later acquisition."""
+        """Release this lock or leadership.  This never affects a later acquisition."""
         await _wait(Job(self._thread, self._holder.release))
 
     async def __aenter__(self) -> Self:
@@ -225,7 +225,7 @@ class HeldLock(_Holder[lock.HeldLock]):
 
 
 class Leadership(_Holder[election.Leadership]):
-    """One term as leader, with its ``key``, ``token`` and ``guard``.  Its block ends like that of a lock."""
+    """An election win, with its ``key``, ``token`` and ``guard``.  Leaving ``async with`` resigns."""
 
     async def proclaim(self, value: str | bytes) -> None:
         """Publish a new value to the observers, or raise `ElectionNotLeaderError`."""
@@ -247,7 +247,7 @@ class Lock(handles.BaseLock):
 
     @property
     def lease(self) -> Lease | None:
-        """The lease of `held`."""
+        """The lease that backs the lock's acquisition, `held`."""
         return held.lease if (held := self.held) else None
 
     def acquire(self) -> Coroutine[Any, Any, HeldLock]:
@@ -260,7 +260,7 @@ class Lock(handles.BaseLock):
         return _convert(self._try_acquire(), bool)
 
     async def release(self) -> None:
-        """Release `held`.  Does nothing if the lock is not held."""
+        """Release the lock (the acquisition in `held`).  Does nothing if it is not held."""
         if held := self.held:
             await held.release()
 

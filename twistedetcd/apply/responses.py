@@ -30,7 +30,7 @@ _PUT_OPERATION_STARTS = tuple(
 _PUT_RESPONSE_STARTS = tuple(
     _RESPONSES + varint(len(start) + length) + start for length, start in enumerate(_PUT_OPERATION_STARTS)
 )
-"""The same prefixes as items of a ``TxnResponse``."""
+"""Encoded prefixes of a put response nested in a ``TxnResponse``, by length."""
 
 _INNER_HEADER_STARTS = tuple(_HEADER + varint(length + 1) + b"\x18" for length in range(11))
 

@@ -152,7 +152,7 @@ class BaseWatch(BaseStream[Event]):
 
 
 class _Mirrored:
-    """One process's instance of a mirror."""
+    """The state of a key range mirror in one process; a forked child creates its own."""
 
     def __init__(self, session: Session, key: str | bytes, end: str | bytes | None) -> None:
         self.thread = session.thread
@@ -202,7 +202,7 @@ class BaseMirror:
 
 
 class BaseLease:
-    """A lease in a background thread."""
+    """Base class of the asyncio and blocking lease handles."""
 
     def __init__(self, thread: ReactorThread, lease: Lease) -> None:
         self.id = lease.id
@@ -259,7 +259,7 @@ def _abandon(holder: Holder | None) -> None:
 
 
 class BaseLock:
-    """A lock in a background thread."""
+    """Base class of the asyncio and blocking lock handles."""
 
     def __init__(self, session: PerProcess[Session], name: str | bytes, ttl_seconds: int) -> None:
         self._session = session
@@ -282,7 +282,7 @@ class BaseLock:
 
 
 class BaseElection:
-    """An election in a background thread."""
+    """Base class of the asyncio and blocking election handles."""
 
     def __init__(self, session: PerProcess[Session], name: str | bytes, ttl_seconds: int) -> None:
         self._session = session

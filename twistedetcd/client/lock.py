@@ -100,12 +100,12 @@ class Lock:
 
     @property
     def key(self) -> bytes:
-        """The key of `held`; empty while the lock is not held."""
+        """The etcd key of the lock's acquisition, `held`; empty while the lock is not held."""
         return held.key if (held := self.held) else b""
 
     @property
     def lease(self) -> Lease | None:
-        """The lease of `held`."""
+        """The lease that backs the lock's acquisition, `held`."""
         return self.held.lease if self.held else None
 
     def _own(self) -> HeldLock | None:
@@ -179,7 +179,7 @@ class Lock:
 
     def release(self) -> Deferred[None]:
         """
-        Release `held`.  Does nothing if the lock is not held.
+        Release the lock (the acquisition in `held`).  Does nothing if it is not held.
 
         Raises:
             EtcdError: The request failed.  The lock is released when its lease expires.

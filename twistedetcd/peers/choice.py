@@ -60,7 +60,7 @@ class NoPeersFactory:
     options: ClassVar[dict[str, PluginOption]] = {}
 
     def open(self, config: Any, reactor: Any, **options: Any) -> NoPeers:
-        """See `IPeerTransportFactory.open`."""
+        """Return a transport that opens no peer connections."""
         return NoPeers()
 
 
@@ -86,7 +86,7 @@ class OnOtherClock:
 
     @property
     def http(self) -> Any:
-        """See `twistedetcd.interfaces.IHTTPCarrier`."""
+        """The wrapped transport's protocol factory for HTTP/1.1 connections on the peer port."""
         return self._transport.http
 
     @http.setter
@@ -94,7 +94,7 @@ class OnOtherClock:
         self._transport.http = factory
 
     def active_since(self, member: int) -> float | None:
-        """See `IPeerTransport.active_since`."""
+        """Return when a peer became active, on the member's clock, or ``None`` if it is inactive."""
         since: float | None = self._transport.active_since(member)
         return None if since is None else self._ours() - (self._theirs() - since)
 

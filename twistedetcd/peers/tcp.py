@@ -153,7 +153,7 @@ class TCPPeersFactory:
     options: ClassVar[dict[str, PluginOption]] = {}
 
     def open(self, config: Any, reactor: Any, **options: Any) -> PeerTransport:
-        """See `IPeerTransportFactory.open`."""
+        """Create a peer transport that speaks only twistedetcd's native protocol."""
         network = TCPNetwork(config, reactor)
         bytes_max, seconds = _limits(config)
         return PeerTransport(reactor, network, random.random, ETCD_VERSION, bytes_max, GivingWay(), seconds)
@@ -168,7 +168,7 @@ class RaftHTTPPeersFactory:
     options: ClassVar[dict[str, PluginOption]] = {}
 
     def open(self, config: Any, reactor: Any, **options: Any) -> RaftHTTPTransport:
-        """See `IPeerTransportFactory.open`."""
+        """Create a peer transport that speaks only etcd's HTTP peer protocol."""
         network = TCPNetwork(config, reactor)
         advertised = Advertised(ETCD_VERSION, config.initial_advertise_peer_urls)
         return RaftHTTPTransport(reactor, network, advertised, _limits(config))
@@ -183,7 +183,7 @@ class AutoPeersFactory:
     options: ClassVar[dict[str, PluginOption]] = {}
 
     def open(self, config: Any, reactor: Any, **options: Any) -> AutoTransport:
-        """See `IPeerTransportFactory.open`."""
+        """Create a peer transport that selects the native or etcd protocol for each peer."""
         network = TCPNetwork(config, reactor)
         advertised = Advertised(ETCD_VERSION, config.initial_advertise_peer_urls)
         return AutoTransport(reactor, network, random.random, advertised, _limits(config), GivingWay())

@@ -40,7 +40,7 @@ class GRPCProtocol(Protocol):
     _log = Logger()
     transport: Any  # a TCP or TLS transport: also an IConsumer and an IPushProducer
     rests_until: int | None = None
-    """See `twistedetcd.protocols.timeouts.TimeoutScheduler`."""
+    """The connection's sleep state, which `twistedetcd.protocols.timeouts.TimeoutScheduler` maintains."""
 
     def __init__(self, factory: ClientPortFactory) -> None:
         self._turn = factory.turn

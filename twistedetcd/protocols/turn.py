@@ -56,7 +56,7 @@ class Turn:
         self._work: list[Callable[[], None]] = []
         self._holding: list[Flushable] = []
         self._written: set[Flushable] | None = None
-        """The holders flushed since `write_soon`; ``None`` while that is not in force."""
+        """The connections flushed since `write_soon` was called; ``None`` outside that mode."""
         self._wanted = False  # there is work to do before writing
         self._gathering = False  # a read or flush is in progress, and will schedule what is needed
         self._scheduled = False
@@ -166,7 +166,7 @@ class Turn:
 
     def write_soon(self) -> None:
         """
-        For the rest of the turn, flush a holder as soon as the next one has output.
+        For the rest of this reactor iteration, flush each connection once another has output.
 
         During watch fan-out, this lets early clients proceed while events for the others are encoded.  It
         stops when a holder has output a second time, since many small writes cost more than they save.
@@ -176,7 +176,7 @@ class Turn:
             self._schedule()  # the turn ends there
 
     def _write_held(self) -> bool:
-        """Flush all holders; return whether the last one sent all of its output."""
+        """Flush all connections with buffered output; return whether the last one sent everything."""
         left = False
         holding, self._holding = self._holding, []
         self._wrote |= bool(holding)

@@ -33,7 +33,7 @@ class Config:
     max_inflight_bytes: int = 0
     """Maximum unacknowledged payload bytes per follower; 0 means no limit."""
     check_quorum: bool = True
-    """A leader that hears from no quorum steps down, and a member that hears a leader grants no vote."""
+    """Whether a leader steps down without a quorum, and followers of an active leader refuse votes."""
     pre_vote: bool = True
     """Ask whether an election could be won before raising the term."""
     lease_based_reads: bool = False

@@ -89,7 +89,7 @@ class Periodic(Protocol):
     """A task that runs on a timer for as long as the member does."""
 
     def start(self) -> None:
-        """Schedule the first periodic corruption check."""
+        """Schedule the task's first run."""
 
     def stop(self) -> None:
         """Cancel the timer. May be called more than once."""

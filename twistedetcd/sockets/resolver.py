@@ -123,7 +123,7 @@ class NamedEndpoint:
         self._local = local
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
-        """See `IStreamClientEndpoint`."""
+        """Resolve the hostname and connect to the first of its addresses that accepts."""
         return Deferred.fromCoroutine(self._connect(protocolFactory))
 
     async def _connect(self, factory: IProtocolFactory) -> IProtocol:

@@ -61,7 +61,7 @@ CHECKPOINT_SECONDS = 300.0  # how often the remaining TTL of a long lease is rec
 STAGING_DIRECTORY = "member.unfinished"
 """Where restore and import build a member inside the data directory, until they rename it to ``member``."""
 STAGING_MARKER = "unfinished.tmp"
-"""Marks a separate WAL directory that they are writing.  Opening a WAL removes all ``*.tmp`` files."""
+"""Marks a separate WAL directory during a restore or import.  Opening a WAL removes all ``*.tmp`` files."""
 _UINT64 = 2**64 - 1
 _log = Logger()
 

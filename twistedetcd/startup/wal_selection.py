@@ -18,7 +18,7 @@ class SelectedWAL(NamedTuple):
     """A WAL plugin with its options and directory. The WAL may not exist yet."""
 
     factory: Any
-    """An `IWALFactory`."""
+    """The selected plugin's `IWALFactory`, which creates and opens the WAL."""
     options: Mapping[str, Any]
     files: IFiles
     directory: str

@@ -34,7 +34,7 @@ SLOW_SYNC_SECONDS = 1.0
 INLINE_SYNC_SECONDS = 0.0007
 """The longest typical fsync for the reactor thread.  Above it, the handoff to a thread adds little."""
 RECENT_SYNCS = 16
-"""After half this many fsyncs in a row on the other side of that limit, the choice of thread follows."""
+"""The window of recent fsyncs whose latency decides between the reactor and a worker thread."""
 STALL_SECONDS = 0.25
 """An fsync this long would delay heartbeats, and a disk that has stalled once is likely to stall again."""
 STALL_PAUSE_SECONDS = 600.0
@@ -206,7 +206,7 @@ class SegmentedWAL:
         return self._cut(None).addCallbacks(self._done, self._write_failed)
 
     def cut_for_snapshot(self) -> Deferred[None]:
-        """Start a segment from which a snapshot at the last entry, yet to be recorded, is replayed alone."""
+        """Start a new segment, so that replay from an upcoming snapshot needs no earlier segment."""
         self._last_index -= 1  # The new segment is named after the following index.
         return self.cut()
 

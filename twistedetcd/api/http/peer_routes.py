@@ -39,7 +39,7 @@ _STATUSES = {
     errors.FutureRevisionError.message: 400,
 }
 _TEXTS = {errors.MemberNotLearnerError.message: "membership: can only promote a learner member"}
-"""Where etcd matches a text other than the one that clients get."""
+"""Error texts that etcd peers expect in place of the texts sent to clients."""
 
 
 class _RPCPage(Page):

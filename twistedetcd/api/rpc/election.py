@@ -101,7 +101,7 @@ class ElectionAPI:
         await Observer(self._local.of(call.call), call, request.name).find()
 
     async def resign(self, call: LongRunningCall, request: Any) -> bytes:
-        """Resign: delete the leader or candidate; no error if it is gone already."""
+        """Delete the leader's or candidate's election key; succeed if it is already deleted."""
         if not request.HasField("leader"):
             raise MissingLeaderKeyError
         done = await self._local.of(call.call).txn(delete_candidate(request.leader.key, request.leader.rev))

@@ -1,4 +1,4 @@
-"""v3lockpb.Lock: the first candidate in a queue has the lock."""
+"""The ``v3lockpb.Lock`` gRPC service, which grants a lock to the first client in its wait queue."""
 
 from __future__ import annotations
 

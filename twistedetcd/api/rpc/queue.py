@@ -64,12 +64,12 @@ class Candidate:
 
     @property
     def is_first(self) -> bool:
-        """Whether the candidate was the first one when it entered."""
+        """Whether the candidate was at the head of the wait queue when it joined."""
         return self.entered.responses[1].response_range.kvs[0].create_revision == self.revision
 
     async def turn(self) -> None:
         """
-        Wait until no candidate is before this one.
+        Wait until this candidate reaches the head of the lock or election queue.
 
         Raises:
             CancelledError: `cancel` was called.

@@ -1,5 +1,5 @@
 """
-etcdserverpb.Watch.
+Handlers for the ``etcdserverpb.Watch`` gRPC service.
 
 One stream carries many watches.  All responses go out through the one call, so they arrive in the order in
 which they were sent: a watch's events after its creation, a revision of progress after the events up to it.
@@ -102,7 +102,7 @@ class WatchAPI:
 
 class _Watched:
     """
-    A watch of a stream.
+    The state of one watch on a Watch stream.
 
     Attributes:
         id: Its id, as a field of a response.
@@ -172,7 +172,7 @@ class WatchStream:
             self._progress()
 
     def half_closed(self) -> None:
-        """Events keep coming: only the end of the call ends the stream."""
+        """Ignore the client's half-close: events are delivered until the call ends."""
 
     def cancelled(self) -> None:
         self._forget()
@@ -287,7 +287,7 @@ class WatchStream:
         return synced and self._watches.revision >= watched.start
 
     def _set_timer(self) -> None:
-        """Set the timer to the next multiple of the interval since the stream began."""
+        """Schedule the next progress notification, at a multiple of the interval from the stream's start."""
         if self._timer is None:
             clock = self._member.clock
             passed = (clock.seconds() - self._began) % self._progress_seconds

@@ -55,7 +55,7 @@ class Peer(PeerTraffic):
 
     def look(self, now: float, accepted: Sequence[bool]) -> bool:
         """
-        Update `connected_since` after a connection was opened or lost.
+        Update ``connected_since`` after a connection to the peer was opened or lost.
 
         Args:
             now: The current time.

@@ -117,7 +117,7 @@ class PeerTransport(Owner):
 
     def start(self, receiver: IRaftReceiver) -> None:
         """
-        See `IPeerTransport.start`.
+        Start listening for peer connections, and deliver their messages to ``receiver``.
 
         Raises:
             MemberError: A peer URL cannot be bound.
@@ -131,7 +131,7 @@ class PeerTransport(Owner):
             self.add_peer(member, urls)
 
     def stop(self) -> Deferred[Any]:
-        """See `IPeerTransport.stop`."""
+        """Stop listening, fail peer RPCs in flight, and close all peer connections."""
         if self._receiver is None:
             return succeed(None)
         self._receiver = None
@@ -153,7 +153,7 @@ class PeerTransport(Owner):
     # Peers.
 
     def add_peer(self, member: int, urls: Sequence[str]) -> None:
-        """See `IPeerTransport.add_peer`."""
+        """Add a peer and connect to it, or update the URLs of an existing peer."""
         if self._receiver is None:
             self._known[member] = tuple(urls)
             return
@@ -182,7 +182,7 @@ class PeerTransport(Owner):
             line.dial()
 
     def remove_peer(self, member: int) -> None:
-        """See `IPeerTransport.remove_peer`; the receiver refuses connections that the peer dials."""
+        """Disconnect from a removed peer.  The receiver rejects any connections that it opens later."""
         self._known.pop(member, None)
         self._removed.add(member)
         peer = self._peers.pop(member, None)
@@ -195,18 +195,18 @@ class PeerTransport(Owner):
             self._incoming[member].hang_up(why)
 
     def active_since(self, member: int) -> float | None:
-        """See `IPeerTransport.active_since`."""
+        """Return the time since which a peer has been connected, or ``None`` if it is inactive."""
         peer = self._peers.get(member)
         return None if peer is None else peer.connected_since
 
     def statistics(self) -> Mapping[int, PeerStatistics]:
-        """See `IPeerObservatory.statistics`."""
+        """Return each peer's traffic statistics, by member ID."""
         return {member: peer.statistics() for member, peer in self._peers.items()}
 
     # Sending.
 
     def send(self, messages: Sequence[Message]) -> None:
-        """See `IPeerTransport.send`."""
+        """Send Raft messages other than snapshots, dropping those that cannot be queued."""
         if self._receiver is None:
             return
         batches: dict[tuple[int, Lane], list[bytes]] = {}
@@ -259,7 +259,7 @@ class PeerTransport(Owner):
         self._later.add(later)
 
     def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
-        """See `IPeerTransport.ask`."""
+        """Make an RPC to a peer and return a Deferred that fires with the response body."""
         if self._receiver is None:
             return fail(TimeoutError())
         return self._questions.ask(
@@ -267,7 +267,7 @@ class PeerTransport(Owner):
         )
 
     def send_snapshot(self, message: Message, image: IImage) -> None:
-        """See `IPeerTransport.send_snapshot`."""
+        """Send a database snapshot on a dedicated connection, and report the outcome to Raft."""
         if self._receiver is None:
             image.close()
             return

@@ -1,5 +1,5 @@
 """
-The traffic with one peer.
+Raft streams, snapshots and RPCs exchanged with one peer over etcd's peer protocol.
 
 The receiver dials: this member reads the peer's messages from the responses to two GET requests, and writes
 its own into the responses to the peer's.  While such a stream is missing, each message is a POST request,
@@ -64,7 +64,7 @@ class Context(NamedTuple):
 
 class Peer(PeerTraffic):
     """
-    One remote member.
+    The streams, requests and statistics of one remote member that speaks etcd's peer protocol.
 
     Attributes:
         is_added: Whether it is in the membership.  Otherwise it has no streams, and gets only replies.
@@ -298,7 +298,7 @@ class Peer(PeerTraffic):
                 _log.warn(text, peer=self._name, reason=reason)
 
     def ask(self, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
-        """See `twistedetcd.interfaces.IPeerTransport.ask`."""
+        """Make an RPC to this peer over HTTP and return the response body."""
         if self.is_etcd is None or len(self._rpc_slots.waiting) >= ASKS_MAX:
             return fail(TimeoutError())
         asked = self._start(rpc.ask(partial(self._send_rpc, kind), self.is_etcd, kind, body))

@@ -53,7 +53,7 @@ class BufferedBody:
 
 class ServerConnection(HTTPConnection):
     """
-    Serves one request at a time.
+    An inbound HTTP connection from a peer, which serves one request at a time.
 
     Args:
         clock: Schedules timeouts.

@@ -69,7 +69,7 @@ class RaftHTTPTransport:
 
     def start(self, receiver: IRaftReceiver) -> None:
         """
-        See `IPeerTransport.start`.
+        Start listening for peer connections, and deliver their messages to ``receiver``.
 
         Raises:
             MemberError: A peer URL cannot be bound.
@@ -98,7 +98,7 @@ class RaftHTTPTransport:
             self.add_peer(*self._added_early.popitem())
 
     def stop(self) -> Deferred[Any]:
-        """See `IPeerTransport.stop`."""
+        """Stop listening, cancel requests in flight, and close all peer connections."""
         context, self._context = self._context, None
         if context is None:
             return succeed(None)
@@ -129,7 +129,7 @@ class RaftHTTPTransport:
     # Peers.
 
     def add_peer(self, member: int, urls: Sequence[str]) -> None:
-        """See `IPeerTransport.add_peer`."""
+        """Add a peer and connect to it, or update the URLs of an existing peer."""
         self._removed.discard(member)
         if self._context is None:
             self._added_early[member] = urls
@@ -139,7 +139,7 @@ class RaftHTTPTransport:
         self.peers[member].add(urls)
 
     def remove_peer(self, member: int) -> None:
-        """See `IPeerTransport.remove_peer`."""
+        """Disconnect from a peer that was removed from the cluster."""
         self._added_early.pop(member, None)
         self._removed.add(member)
         self.forget(member)
@@ -165,17 +165,17 @@ class RaftHTTPTransport:
         return peer
 
     def active_since(self, member: int) -> float | None:
-        """See `IPeerTransport.active_since`."""
+        """Return the time since which a peer has been connected, or ``None`` if it is inactive."""
         return self.peers[member].connected_since if member in self.peers else None
 
     def statistics(self) -> Mapping[int, PeerStatistics]:
-        """See `IPeerObservatory.statistics`."""
+        """Return each peer's traffic statistics, by member ID."""
         return {member: peer.statistics() for member, peer in self.peers.items() if peer.is_added}
 
     # Sending.
 
     def send(self, messages: Sequence[Message]) -> None:
-        """See `IPeerTransport.send`."""
+        """Send Raft messages other than snapshots, dropping those addressed to unknown peers."""
         batches: dict[tuple[int, bool], list[Message]] = {}
         for message in messages:
             assert message.type is not MessageType.SNAP, "snapshots must use send_snapshot"
@@ -185,7 +185,7 @@ class RaftHTTPTransport:
             self.peers[member].send(Stream.APPEND if are_appends else Stream.MESSAGE, batch)
 
     def send_snapshot(self, message: Message, image: IImage) -> None:
-        """See `IPeerTransport.send_snapshot`."""
+        """Send a database snapshot to a peer, and report the outcome to Raft."""
         peer = self.peers.get(message.to)
         if peer is not None and peer.takes_snapshot:
             peer.send_snapshot(message, image)
@@ -195,7 +195,7 @@ class RaftHTTPTransport:
             self._call_later(self._context.receiver.snapshot_sent, message.to, False)
 
     def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
-        """See `IPeerTransport.ask`."""
+        """Make an RPC to a peer and return a Deferred that fires with the response body."""
         if member not in self.peers:
             return fail(TimeoutError())
         return self.peers[member].ask(kind, body, timeout_seconds)

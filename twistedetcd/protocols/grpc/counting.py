@@ -42,7 +42,7 @@ class Totals(NamedTuple):
 
 
 UNCOUNTED = Calls()
-"""For calls that are not counted: its numbers mean nothing."""
+"""Placeholder counters for calls that are excluded from metrics; never reported."""
 
 
 class Traffic:
@@ -67,7 +67,7 @@ class Traffic:
 TrafficOf = Callable[["ServerCall"], Traffic]
 """Returns the counters of a call's client."""
 UNATTRIBUTED = Traffic(is_stale=True)
-"""For traffic whose client is not known: its numbers mean nothing."""
+"""Placeholder counters for traffic from an unidentified client; never reported."""
 
 
 def unattributed(call: ServerCall) -> Traffic:

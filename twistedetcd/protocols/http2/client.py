@@ -64,7 +64,7 @@ class ClientConnection(Control):
     The client-side state of one HTTP/2 connection.
 
     Each stream produces these `EventKind` events: OPENED, with the response headers; DATA, which the caller
-    acknowledges with `consumed`; and ENDED, with the trailers, or the headers if there are no trailers.
+    acknowledges with ``consumed``; and ENDED, with the trailers, or the headers if there are no trailers.
     RESET with REFUSED_STREAM means that the server did not process the stream.
 
     Attributes:

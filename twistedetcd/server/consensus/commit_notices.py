@@ -34,7 +34,7 @@ class CommitNotices:
             self._timer = self._clock.callLater(DELAY_SECONDS, self._flush)
 
     def along_with(self, messages: Sequence[Message]) -> Sequence[Message]:
-        """Return ``messages``, preceded by the kept ones to members that get no append among ``messages``."""
+        """Prepend the delayed commit updates to ``messages``, except where an append supersedes them."""
         if not self._delayed:
             return messages
         delayed, self._delayed = self._delayed, {}

@@ -73,7 +73,7 @@ class Intake:
         self._quota = conditions.quota
         self._proposals_max = PROPOSALS_MAX
         self._deadline = 0.0
-        """Shared by the requests of a turn, to save reading the clock for each."""
+        """The deadline shared by the requests of one reactor turn, to avoid a clock read for each."""
         self._learner_reads = False
         """Whether a learner has admitted a read of its own, so that every read must be checked."""
 

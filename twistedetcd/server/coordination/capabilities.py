@@ -48,7 +48,7 @@ class SavedReplies(NamedTuple):
     """Member-local storage for the replies: one line per member, its id in hex and then its capabilities."""
 
     content: bytes = b""
-    """What was saved before this start."""
+    """The capability replies that were saved before this member started."""
     save: Callable[[bytes], Deferred[None]] = lambda content: succeed(None)
     """Replaces the saved content."""
 
@@ -99,7 +99,7 @@ class Capabilities:
                 self._ask(member.id)
 
     def stop(self) -> None:
-        """Stop asking at intervals."""
+        """Stop polling the other members for their capabilities."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         self._timer = None

@@ -41,13 +41,13 @@ class Options(NamedTuple):
     request_timeout_seconds: float
     election_timeout_seconds: float
     strict_reconfiguration: bool
-    """``--strict-reconfig-check``."""
+    """Whether to reject membership changes that risk losing quorum (``--strict-reconfig-check``)."""
     head_start: bool
-    """``--initial-election-tick-advance``."""
+    """Whether to shorten the first election timeout (``--initial-election-tick-advance``)."""
     appliers: str
     """The applier plugins that all members must have."""
     downgrade_check_seconds: float
-    """``--downgrade-check-time``."""
+    """Interval between checks for a finished downgrade (``--downgrade-check-time``)."""
     saved_capabilities: SavedReplies
     """Keeps the other members' capabilities across restarts."""
 

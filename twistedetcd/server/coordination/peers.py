@@ -307,12 +307,12 @@ class Peers:
     # Incoming raft messages.
 
     def admit(self, sender: int) -> None:
-        """See `IRaftReceiver.admit`."""
+        """Raise `MemberRemovedError` if the sending peer was removed from the cluster."""
         if self._cluster.is_removed(sender):
             raise MemberRemovedError
 
     def receive(self, message: Message) -> None:
-        """See `IRaftReceiver.receive`."""
+        """Validate a peer's Raft message and pass it to the Raft node; log and drop an invalid one."""
         if self._cluster.is_removed(message.sender):
             if message.type in PASSED_ON:
                 return  # an error would make the forwarding member believe that it was removed
@@ -332,7 +332,7 @@ class Peers:
         self._step(message)
 
     def received(self) -> None:
-        """See `IRaftReceiver.received`."""
+        """Process the Raft work that results from a batch of received messages."""
         if self._stepped:
             self._stepped = False
             self._hurry()
@@ -347,7 +347,7 @@ class Peers:
         self.received()
 
     def receive_snapshot(self, message: Message) -> IImageSink:
-        """See `IRaftReceiver.receive_snapshot`."""
+        """Return a sink for an incoming database snapshot; Raft gets ``message`` once it is stored."""
         if self._cluster.is_removed(message.sender):
             raise MemberRemovedError
         if self._stopped:
@@ -357,23 +357,23 @@ class Peers:
         return self._exchange.sink(message, self._arrived)
 
     def unreachable(self, member: int) -> None:
-        """See `IRaftReceiver.unreachable`."""
+        """Report to Raft that messages to a peer were lost."""
         if self._node is not None and not self._stopped:
             self._node.report_unreachable(member)
 
     def snapshot_sent(self, member: int, delivered: bool) -> None:
-        """See `IRaftReceiver.snapshot_sent`."""
+        """Record whether a database snapshot reached a peer, and report the outcome to Raft."""
         self._shipped(member, delivered)
 
     def removed(self) -> None:
-        """See `IRaftReceiver.removed`."""
+        """Stop this member, because a peer reported that it was removed from the cluster."""
         if not self._stopped:
             self._on_removed()
 
     # Peer RPCs.
 
     def answer(self, sender: int, kind: str, body: bytes) -> Deferred[bytes]:
-        """See `IRaftReceiver.answer`."""
+        """Dispatch a peer RPC to its handler and return a Deferred of the response body."""
         if self._stopped:
             return fail(StoppedError())
         if kind == LEAVING:

@@ -47,7 +47,7 @@ class AutoDefragmentation:
         self._timer.start(POLL_SECONDS, now=False)
 
     def stop(self) -> None:
-        """Cancel the timer."""
+        """Stop checking whether the database needs defragmentation."""
         if self._timer.running:
             self._timer.stop()
 

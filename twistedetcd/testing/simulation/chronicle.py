@@ -38,7 +38,7 @@ class Chronicle:
 
     def witness(self) -> Witness:
         """
-        Return all changes.
+        Return the cluster's history of committed changes, for the consistency checks.
 
         Raises:
             ValueError: No member has reported some revision.

@@ -157,7 +157,7 @@ class Client:
         await self._with_lease(lambda lease: LeaseRevokeRequest(ID=lease))
 
     async def lock(self) -> None:
-        """Hold a lock for a while."""
+        """Acquire a distributed lock, hold it for a random time, and release it."""
         lease = await self.grant()
         answer = await self.ask(LockRequest(name=self._random.choice(LOCKS), lease=lease), LOCK_SECONDS)
         if isinstance(answer, LockResponse):

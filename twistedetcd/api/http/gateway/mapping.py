@@ -37,7 +37,7 @@ class MappingError(ValueError):
 
 
 class _Object(list[tuple[str, Any]]):
-    """A JSON object: pairs, since a name may be there twice."""
+    """A JSON object stored as name-value pairs, so that duplicate names can be detected."""
 
 
 def _no_number(text: str) -> None:
@@ -94,7 +94,7 @@ def _fields(message: Descriptor) -> Mapping[str, _Field]:
 
 def decode(document: Any, message: Message) -> None:
     """
-    Fill a message.  Fields that it does not have are ignored.
+    Populate a protobuf message from a JSON document, ignoring unknown fields.
 
     Raises:
         MappingError: The document is no object, or a value does not fit its field.
