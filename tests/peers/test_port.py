@@ -392,7 +392,7 @@ class DialingTests(PeerPortCase):
             (frame(Kind.WELCOME, Hello(0xC2, THEIRS, OURS, Lane.URGENT, "").encode()), "cluster ID mismatch"),
             (frame(Kind.MESSAGE, encode_message(MESSAGE)), "expected a WELCOME frame, got MESSAGE"),
             (frame(Kind.REFUSED, b"cluster another cluster"), "another cluster"),
-            (b"HTTP/1.1 400 Bad Request\r\n\r\n", "it replies with HTTP"),
+            (b"HTTP/1.1 400 Bad Request\r\n\r\n", "peer replied with HTTP"),
         ):
             self.logged.clear()
             accepted = self.listener(THEIRS)

@@ -182,7 +182,7 @@ class TreeTests(SynchronousTestCase):
     def test_wrong_pages(self) -> None:
         """A page that is another one, of another kind, or longer than the file."""
         leaf = leaf_content(2, [(b"k", b"v")])
-        self.assertIn("its header has the wrong page ID, 3", self.refused([leaf_content(3, [])]))
+        self.assertIn("the page header has the wrong page ID, 3", self.refused([leaf_content(3, [])]))
         for flags in (0, 3, 4, 16):
             changed = leaf[:8] + bytes((flags, 0)) + leaf[10:]
             self.assertIn(f"its flags are {flags:#x}", self.refused([changed]))
@@ -191,9 +191,9 @@ class TreeTests(SynchronousTestCase):
 
     def test_empty_pages(self) -> None:
         """Only a root may be empty, and only if it is a leaf."""
-        self.assertIn("at page 2: it is empty", self.refused([branch_content(2, [])]))
+        self.assertIn("at page 2: the page is empty", self.refused([branch_content(2, [])]))
         branch = branch_content(2, [(b"a", 3), (b"b", 4)])
-        self.assertIn("at page 3: it is empty", self.refused([branch, leaf_content(3, [])]))
+        self.assertIn("at page 3: the page is empty", self.refused([branch, leaf_content(3, [])]))
 
     def test_depth(self) -> None:
         """Leaves are at one depth."""
@@ -204,7 +204,7 @@ class TreeTests(SynchronousTestCase):
             leaf_content(5, [(b"b", b"")]),
             leaf_content(6, [(b"c", b"")]),
         ]
-        self.assertIn("at page 5: its depth differs", self.refused(pages))
+        self.assertIn("at page 5: the leaf's depth differs", self.refused(pages))
 
     def test_keys(self) -> None:
         """Keys have 1 to 500 bytes and ascend, within and between pages."""
@@ -233,12 +233,12 @@ class TreeTests(SynchronousTestCase):
         """A value that is too short for what it should be."""
         leaf = leaf_content(0, [(b"k", b"value")])
         for value, reason in (
-            (b"", "its root is cut short"),
-            (bytes(16), "its leaf is cut short"),
+            (b"", "the bucket header is truncated"),
+            (bytes(16), "the inline leaf page is truncated"),
             (bytes(16) + leaf[:20], "too small for 1 elements"),
             (bytes(16) + leaf[:-1], "do not fill it"),
             (bytes(16) + leaf + b"\0", "do not fill it"),
-            (bytes(24) + b"\1" + leaf[9:], "it is not a leaf: its flags are 0x1"),
+            (bytes(24) + b"\1" + leaf[9:], "the inline page is not a leaf: its flags are 0x1"),
         ):
             self.assertRegex(self.refused([], key=value), f"in the bucket key: .*{reason}$")
 

@@ -273,7 +273,7 @@ class InProcessChannel:
     def _found(self, found: _Direct, key: bytes) -> None:
         self.waiting.pop(found, None)
         if not found.called:
-            assert self.member is not None, "it has called"
+            assert self.member is not None, "the channel must be attached to a member"
             record = self.member.store.get(key)
             found.callback(None if record is None else _parse_record(record))
 

@@ -43,19 +43,19 @@ def parse_auth_token(text: str) -> SignedTokenOptions | None:
     if kind.lower() == "simple":
         return None
     if kind.lower() != "jwt":
-        raise ValueError(f"must be simple, or begin with jwt, not {kind!r}")
+        raise ValueError(f"the token type must be simple, or begin with jwt, not {kind!r}")
     options = dict.fromkeys(_OPTIONS, "")
     for pair in pairs:
         name, equals, value = pair.partition("=")
         if name not in _OPTIONS:
             raise ValueError(f"unknown JWT option {name!r}; available: {', '.join(_OPTIONS)}")
         if not equals or options[name]:
-            raise ValueError(f"needs one value for {name}")
+            raise ValueError(f"the jwt token type needs one value for {name}")
         options[name] = value
     method = next((known for known in METHODS if known.lower() == options["sign-method"].lower()), None)
     if method is None:
-        raise ValueError(f"needs a sign-method, one of {', '.join(METHODS)}")
+        raise ValueError(f"the jwt token type needs a sign-method, one of {', '.join(METHODS)}")
     ttl = parse_duration(options["ttl"] or _TTL)
     if ttl <= 0:
-        raise ValueError("needs a ttl above zero")
+        raise ValueError("the jwt token type needs a ttl above zero")
     return SignedTokenOptions(method, options["priv-key"], options["pub-key"], ttl / 10**9)

@@ -71,22 +71,22 @@ def check_admission(raft: Raft, message: Message) -> None:
 def _flaw(raft: Raft, message: Message) -> str:
     kind, entries = message.type, message.entries
     if message.term > TERM_MAX:
-        return f"its term is above {TERM_MAX}"
+        return f"the message term is above {TERM_MAX}"
     if kind in _TERMLESS:
         if message.term:
-            return "it must not bring a term"
+            return "this message type must not have a term"
         if not entries:
-            return "it has no entries"
+            return "the message has no entries"
         if kind is MessageType.READ_INDEX and len(entries) != 1:
-            return "it must name one read"
+            return "a ReadIndex request must have exactly one entry"
     elif kind not in _EITHER:
         if not message.term:
-            return "it has no term"
+            return "the message has no term"
         if message.sender == NOBODY:
-            return "it has no sender"
+            return "the message has no sender"
         if kind in _FROM_LEADER and message.sender == raft.id:
-            return "this member did not send it"
+            return "a leader's message names this member as its sender"
         ends = (message.index + 1, message.index + len(entries))
         if kind is MessageType.APP and entries and (entries[0].index, entries[-1].index) != ends:
-            return "its entries do not follow its index"
+            return "the message's entries do not follow its index"
     return ""

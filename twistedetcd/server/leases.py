@@ -380,7 +380,7 @@ def _ttl(answer: bytes) -> int:
 def _not_asked(failure: Failure, renewal: Renewal) -> None:
     failure.trap(EtcdError)
     error = failure.value
-    assert isinstance(error, EtcdError), "or it would not have been trapped"
+    assert isinstance(error, EtcdError), "only EtcdError failures are trapped"
     _refuse(renewal, error)
 
 

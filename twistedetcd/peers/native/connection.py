@@ -167,7 +167,7 @@ class PeerConnection(TwistedProtocol):
         if self._over:
             return
         if self.theirs is None and not self._frames.incomplete and data.startswith(b"H"):
-            self.hang_up(Refused(HTTP, "it replies with HTTP; an etcd peer needs --peer-transport=auto"))
+            self.hang_up(Refused(HTTP, "peer replied with HTTP; etcd peers need --peer-transport=auto"))
             return
         self._last_activity = self._clock.seconds()
         try:

@@ -167,7 +167,7 @@ class Peer(PeerTraffic):
             context.call_later(context.receiver.removed)
         elif not is_rafthttp or speaks_native(response.headers):
             context.native_seen(self.member)
-        raise UnreachedError(response.describe() if is_rafthttp else "it does not serve etcd's peer protocol")
+        raise UnreachedError(response.describe() if is_rafthttp else "peer does not serve etcd's protocol")
 
     async def _read(self, connection: ClientConnection) -> None:
         """Count a stream towards the peer's activity until it closes."""

@@ -109,7 +109,7 @@ class RaftHTTPTransport:
             peer.stop()
         left: list[Deferred[Any]] = [maybeDeferred(port.stopListening) for port in self._ports]
         for connection in list(context.dialer.connections):
-            connection.close("this member stops")
+            connection.close("this member is stopping")
             left.append(connection.closed)
         return DeferredList([*left, self._port.end()])
 

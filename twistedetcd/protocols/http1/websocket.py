@@ -79,7 +79,7 @@ class WebSocket:
         chosen = next((name for name in asked.subprotocols if name in subprotocols), None)
         request.startedWriting = 1  # wsproto generates the response headers
         request.write(handshake.send(AcceptConnection(subprotocol=chosen)))
-        assert handshake.connection is not None, "it was accepted"
+        assert handshake.connection is not None, "the WebSocket handshake must be complete"
         return handshake.connection
 
     def deliver_body(self, receiver: Any) -> None:

@@ -338,7 +338,7 @@ class RaftNode:
         Raises:
             StoppedError: The node was stopped or the WAL failed.
         """
-        assert self._recorded is None, "one at a time"
+        assert self._recorded is None, "another snapshot is still being recorded in the WAL"
         if self._stopped:
             return fail(StoppedError())
         recorded: Deferred[None] = Deferred()

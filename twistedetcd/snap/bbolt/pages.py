@@ -68,7 +68,7 @@ def decode_meta(data: bytes) -> Meta:
     if magic != _MAGIC:
         raise ValueError("does not have bbolt's magic number")
     if version != _VERSION:
-        raise ValueError(f"says that the format is version {version}, not {_VERSION}")
+        raise ValueError(f"declares bbolt format version {version}, not {_VERSION}")
     if _CHECKSUM.unpack_from(data, HEADER_BYTES + _META.size) != (fnv1a(body),):
         raise ValueError("does not match its checksum")
     return Meta(page_bytes, root, pages, transaction)

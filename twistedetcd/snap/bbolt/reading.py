@@ -56,7 +56,7 @@ class ImageFile:
         value = self._buckets[bucket]
         where = f"in the bucket {bucket.decode(errors='backslashreplace')}"
         if len(value) < BUCKET.size:
-            raise self._trees.damaged(where, "its root is cut short")
+            raise self._trees.damaged(where, "the bucket header is truncated")
         root, _ = BUCKET.unpack_from(value)
         return self._trees.pairs(root, 0) if root else self._trees.inline(where, value[BUCKET.size :])
 
@@ -74,9 +74,9 @@ class ImageFile:
             try:
                 meta = decode_meta(self._file.read(place, META_BYTES))
                 if meta.page_bytes not in PAGE_SIZES or place not in (0, meta.page_bytes):
-                    raise ValueError(f"says that a page has {meta.page_bytes} bytes")
+                    raise ValueError(f"declares an invalid page size of {meta.page_bytes} bytes")
                 if not 2 <= meta.root < meta.pages:
-                    raise ValueError(f"says that its root is page {meta.root} of {meta.pages}")
+                    raise ValueError(f"declares an out-of-range root: page {meta.root} of {meta.pages}")
             except ValueError as error:
                 reason = reason or str(error)
             else:

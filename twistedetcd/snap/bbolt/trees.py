@@ -86,28 +86,28 @@ class Trees:
                 continue
             page = self._page(child.number)
             if not page.elements and (page.flags == BRANCH or len(path) > 1):
-                raise self.damaged(page.where, "it is empty")
+                raise self.damaged(page.where, "the page is empty")
             if page.flags == BRANCH:
                 if len(path) == DEPTH_MAX:
-                    raise self.damaged(page.where, f"it is {DEPTH_MAX} levels below the root")
+                    raise self.damaged(page.where, f"the page is {DEPTH_MAX} levels below the root")
                 path.append(self._children(page, child))
                 continue
             if depth not in (0, len(path)):
-                raise self.damaged(page.where, "its depth differs from that of earlier leaves")
+                raise self.damaged(page.where, "the leaf's depth differs from that of earlier leaves")
             depth = len(path)
             yield from self._elements(page, child, flag)
 
     def inline(self, where: str, content: bytes) -> Iterator[Pair]:
         """Iterate over an inline bucket's pairs.  ``where`` names the bucket in a `SnapshotImageError`."""
         if len(content) < HEADER_BYTES:
-            raise self.damaged(where, "its leaf is cut short")
+            raise self.damaged(where, "the inline leaf page is truncated")
         _, flags, elements, _ = PAGE_HEADER.unpack_from(content)
         if flags != LEAF:
-            raise self.damaged(where, f"it is not a leaf: its flags are {flags:#x}")
+            raise self.damaged(where, f"the inline page is not a leaf: its flags are {flags:#x}")
         page = self._parsed(where, flags, elements, content, len(content), content)
         needed = HEADER_BYTES + ELEMENT_BYTES * elements + sum(page.fields[2::4]) + sum(page.fields[3::4])
         if needed != len(content):
-            raise self.damaged(where, "its elements do not fill it")
+            raise self.damaged(where, "the inline page's elements do not fill it")
         return self._elements(page, _Child(0), 0)
 
     def _elements(self, page: _Page, bounds: _Child, flag: int) -> Iterator[Pair]:
@@ -160,10 +160,10 @@ class Trees:
         expected = start - HEADER_BYTES
         for position, size in zip(positions, sizes, strict=True):
             if position != expected:
-                raise self.damaged(page.where, "its elements are not contiguous")
+                raise self.damaged(page.where, "the page's elements are not contiguous")
             expected += size - ELEMENT_BYTES
         if start + sum(sizes) > page.size_bytes:
-            raise self.damaged(page.where, f"its elements need more than its {page.size_bytes} bytes")
+            raise self.damaged(page.where, f"the page's elements exceed its {page.size_bytes} bytes")
         for size in (min(key_sizes, default=1), max(key_sizes, default=1)):
             if not 1 <= size <= self._key_bytes_max:
                 raise self.damaged(page.where, f"a key has {size} bytes, not 1 to {self._key_bytes_max}")
@@ -178,19 +178,19 @@ class Trees:
     def _page(self, number: int) -> _Page:
         where = f"at page {number}"
         if not _FIRST <= number < self._pages:
-            raise self.damaged(where, f"there are {self._pages} pages, of which the first two are metas")
+            raise self.damaged(where, f"there are {self._pages} pages, and this ID is not a data page")
         at = number * self._page_bytes
         start = self.read(where, at, self._page_bytes)
         found, flags, elements, overflow = PAGE_HEADER.unpack_from(start)
         if found != number:
-            raise self.damaged(where, f"its header has the wrong page ID, {found}")
+            raise self.damaged(where, f"the page header has the wrong page ID, {found}")
         if flags not in (LEAF, BRANCH):
-            raise self.damaged(where, f"it is neither leaf nor branch: its flags are {flags:#x}")
+            raise self.damaged(where, f"the page is neither leaf nor branch: its flags are {flags:#x}")
         if number + overflow >= self._pages:
             raise self.damaged(where, f"its {overflow} overflow pages extend past the last page")
         size = (overflow + 1) * self._page_bytes
         if flags == BRANCH and size > BRANCH_BYTES_MAX:
-            raise self.damaged(where, f"a branch of {size} bytes is beyond {BRANCH_BYTES_MAX}")
+            raise self.damaged(where, f"a branch of {size} bytes exceeds the limit of {BRANCH_BYTES_MAX}")
         if size > LEAF_BYTES_WHOLE_MAX:
             headers = self.read(where, at, HEADER_BYTES + ELEMENT_BYTES * elements)
             content = _Pieces(self, where, at)
@@ -203,7 +203,7 @@ class Trees:
         self, where: str, flags: int, elements: int, headers: bytes, size: int, content: _Bytes
     ) -> _Page:
         if HEADER_BYTES + ELEMENT_BYTES * elements > len(headers):
-            raise self.damaged(where, f"it is too small for {elements} elements")
+            raise self.damaged(where, f"the page is too small for {elements} elements")
         fields = unpack_from(f"<{4 * elements}I", headers, HEADER_BYTES)
         return _Page(where, flags, elements, fields, size, content)
 

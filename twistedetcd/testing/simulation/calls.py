@@ -186,13 +186,13 @@ class MemberCall(AdaptedCall):
 
     def begin(self, path: bytes, message: bytes | None) -> None:
         """Dispatch the call to its method handler."""
-        assert self.life.assembly is not None, "a member that serves was assembled"
+        assert self.life.assembly is not None, "a serving member must be initialized"
         method = self.life.assembly.methods[path]
         if method.unary is not None:
-            assert message is not None, f"{path!r} is no stream"
+            assert message is not None, f"{path!r} is not a streaming method"
             method.unary(self, message)
             return
-        assert method.stream is not None, f"{path!r} is neither"
+        assert method.stream is not None, f"{path!r} has no unary or stream handler"
         self._receiver = method.stream(self)
         if message is not None and not self.done:
             self.told("message_received", message)

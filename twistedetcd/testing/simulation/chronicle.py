@@ -70,7 +70,7 @@ class Listener:
     ready = True
 
     def __init__(self, chronicle: Chronicle, life: Life) -> None:
-        assert life.assembly is not None, "it was assembled"
+        assert life.assembly is not None, "the member must be initialized"
         self._chronicle = chronicle
         self._life = life
         self._watches = life.assembly.member.watches

@@ -39,7 +39,7 @@ def check_membership(cluster: Cluster) -> None:
     first: tuple[str, object] | None = None
     rest: tuple[str, object] | None = None
     for machine in cluster.machines:
-        assert machine.life is not None and machine.life.assembly is not None, "it serves"
+        assert machine.life is not None and machine.life.assembly is not None, "the member must be running"
         member = machine.life.assembly.member
         configuration = member.node.raft.status().configuration
         known = [(one.id, one.is_learner, one.peer_urls) for one in member.cluster.members]

@@ -78,11 +78,11 @@ def _decode(data: bytes) -> Batch:
     reader = _Reader(data)
     batch: dict[bytes, dict[bytes, bytes | None]] = {}
     for bucket in reader.pieces():
-        assert bucket is not None, "a bucket has a name"
+        assert bucket is not None, "journal record lacks a bucket name"
         values = batch[bucket] = {}
         for _ in range(reader.number()):
             key = reader.piece()
-            assert key is not None, "a key is there"
+            assert key is not None, "journal record lacks a key"
             values[key] = reader.piece()
     return batch
 

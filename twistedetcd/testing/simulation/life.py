@@ -134,7 +134,7 @@ class Life:
         if isinstance(error, MemberRemovedError):
             machine.told_removed = machine.held = True
         elif not machine.excused:
-            machine.world.problem(machine.name, f"stopped by itself: {text}")
+            machine.world.problem(machine.name, f"member exited unexpectedly: {text}")
         self.clock.callLater(0, machine.exited, f"{text} ({machine.excused or 'for no reason'})")
 
     def _call_failed(self) -> None:
@@ -159,15 +159,15 @@ class Life:
         if isinstance(result, Failure) and not (
             machine.excused and result.check(BackendError, MemberError, OSError, StoppedError)
         ):
-            machine.world.problem(machine.name, f"did not stop: {result.getTraceback()}")
+            machine.world.problem(machine.name, f"member failed to shut down: {result.getTraceback()}")
         while self._closers and not self.dead:
             try:
                 self._closers.pop()()
             except OSError as error:
                 if not (machine.excused or self.dead):  # dead: power was lost while closing
-                    machine.world.problem(machine.name, f"was not closed: {error}")
+                    machine.world.problem(machine.name, f"failed to close a resource: {error}")
         if not self.dead:
-            machine.exited("it was asked to")
+            machine.exited("shutdown was requested")
 
     def end(self) -> None:
         """Terminate the process immediately and drop its connections."""

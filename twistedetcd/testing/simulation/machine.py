@@ -115,9 +115,11 @@ class Machine:
 
     def start(self) -> None:
         """Start the member from the data on its disk."""
-        assert self.life is None, "it runs already"
+        assert self.life is None, "the member is already running"
         if self.disk_error is None and self.files.capacity_bytes is None:
-            self.excused = "it has not joined yet" if must_join(self.config, self.files) else ""
+            self.excused = (
+                "the member has not joined the cluster yet" if must_join(self.config, self.files) else ""
+            )
         self.lives += 1
         self.note(f"starts (run {self.lives})")
         self.life = Life(self)
@@ -151,7 +153,7 @@ class Machine:
     def exited(self, reason: str) -> None:
         """Clean up after the member process has exited."""
         self.note(f"has stopped: {reason}")
-        assert self.life is not None, "it did not run"
+        assert self.life is not None, "the member was not running"
         self.life.end()
         self.life = None
         self.files.killed()
@@ -207,8 +209,8 @@ class Machine:
 
     def break_disk(self, only_syncs: bool = False) -> None:
         """Make every disk write, or only fsyncs, fail with EIO."""
-        self.note(f"has a disk that refuses{' to sync' if only_syncs else ''}")
-        self.excused = "its disk refused"
+        self.note(f"disk now fails every {'fsync' if only_syncs else 'write'}")
+        self.excused = "its disk returned I/O errors"
         self.disk_error, self._fails_only_syncs = errno.EIO, only_syncs
 
     def slow_disk(self, factor: float) -> None:

@@ -155,7 +155,7 @@ class Simulation:
         world, cluster = self.world, self.cluster
         cluster.start()
         if not cluster.wait_until(lambda: all(m.serves for m in cluster.machines), STARTED_SECONDS):
-            world.problem("", f"did not start: {cluster.machines}")
+            world.problem("", f"the cluster did not start: {cluster.machines}")
             return self._outcome([])
         running = [client.run() for client in self.clients]
         running += [keeper.run() for keeper in self.keepers]
@@ -167,7 +167,7 @@ class Simulation:
         world.clock.advance(seconds)
         self.nemesis.stop()
         if not self._recover():
-            world.problem("", f"did not recover: {cluster.machines}")
+            world.problem("", f"the cluster did not recover: {cluster.machines}")
             return self._outcome([])
         healed_at = world.clock.seconds()
         world.clock.advance(5.0)
@@ -208,7 +208,7 @@ class Simulation:
                 watcher.stream.leave()
         members = results[0] if results and isinstance(results[0], dict) else {}
         if not members:
-            world.problem("", f"could not be read: {results[0] if results else 'no answer'}")
+            world.problem("", f"final state could not be read: {results[0] if results else 'no answer'}")
         check_membership(self.cluster)
         led = [(healed_at, world.clock.seconds())]
         return check(
@@ -225,7 +225,7 @@ class Simulation:
         await caller.log_in(first)
         everything = await caller.ask(first, RangeRequest(key=b"\0", range_end=b"\0"))
         if not isinstance(everything, RangeResponse):
-            raise UnreadableError(f"{first.name} does not answer: {everything}")
+            raise UnreadableError(f"{first.name} failed the final read: {everything}")
         return {
             machine.name: await read_history(caller, machine, everything.header.revision)
             for machine in self.cluster.voters()

@@ -82,7 +82,7 @@ class Incoming:
         self._documents = Documents()
         self._ended = False
         if many:
-            assert method.stream is not None, "several requests are a stream"
+            assert method.stream is not None, "a client-streaming method needs a stream handler"
             call.receiver = method.stream(call)
 
     def data_received(self, data: bytes) -> int:
@@ -137,7 +137,7 @@ class Incoming:
         if self._method.unary is not None:
             self._method.unary(self._call, message)
             return
-        assert self._method.stream is not None, "a method is one of the two"
+        assert self._method.stream is not None, "a method needs a unary or a stream handler"
         self._call.receiver = receiver = self._method.stream(self._call)
         if not self._call.done:
             receiver.message_received(message)
