@@ -130,6 +130,10 @@ class Options(TypedDict, total=False):
     quota_backend_bytes: int
     quota_auto_disarm: bool
     corrupt_check_time: str | timedelta
+    auto_defrag_threshold: int
+    backup_to: str | PathLike[str]
+    backup_interval: str | timedelta
+    backup_keep: int
     compact_hash_check_time: str | timedelta
     backend: str
     wal: str
