@@ -12,7 +12,7 @@ from statistics import median
 from tempfile import TemporaryDirectory
 
 from benchmarks.messages import key
-from benchmarks.processes import BenchError, Children
+from benchmarks.processes import BenchError, Children, parse_stat
 from benchmarks.programs import our_program
 from benchmarks.servers import Server, start
 from twistedetcd.pb.rpc_pb2 import PutRequest
@@ -22,21 +22,23 @@ BATCH = 50_000
 ROUNDS = 15
 SNAPSHOT_KEYS, SNAPSHOT_VALUE_BYTES = 800_000, 1200
 ENTRIES = 1_000_000
+MEASURES = ("elapsed time", "CPU time of all threads", "CPU time of the reactor thread")
 _BIN = Path(sys.executable).parent
 
 
-def put_batch(server: Server, first: int = 0, value_bytes: int = 256) -> tuple[float, float]:
-    """Put `BATCH` keys with values that compress to half; return elapsed and server CPU seconds."""
+def put_batch(server: Server, first: int = 0, value_bytes: int = 256) -> tuple[float, float, float]:
+    """Put `BATCH` keys with values that compress to half; return the seconds of `MEASURES`."""
     requests = [
         PutRequest(key=key(number), value=randbytes(value_bytes // 2).hex().encode()).SerializeToString()
         for number in range(first, first + BATCH)
     ]
-    cpu = server.cpu_seconds()
+    stat = Path(f"/proc/{server.pid}/task/{server.pid}/stat")
+    cpu, reactor = server.cpu_seconds(), parse_stat(stat.read_text())
     responses = server.client.call_each(PUT, requests, 500)
     next(responses)  # all requests are framed by now
     began = time.perf_counter()
     list(responses)
-    return time.perf_counter() - began, server.settle() - cpu
+    return time.perf_counter() - began, server.settle() - cpu, parse_stat(stat.read_text()) - reactor
 
 
 def start_with_backups(children: Children, home: Path) -> Server:
@@ -54,7 +56,7 @@ def archive(children: Children, home: Path) -> None:
     """Alternate between members without and with backups, and print the medians."""
     plain, archiving = start(children, our_program(""), home / "plain"), start_with_backups(children, home)
     rounds = [(put_batch(plain), put_batch(archiving)) for _ in range(ROUNDS)]
-    for at, name in enumerate(("elapsed time", "server CPU time")):
+    for at, name in enumerate(MEASURES):
         base = median(off[at] for off, _ in rounds) / BATCH * 1e6
         extra = sorted(on[at] / off[at] - 1 for off, on in rounds)
         print(f"{name}: {base:.1f} µs per put, {median(extra):+.1%} ({extra[0]:+.0%} to {extra[-1]:+.0%})")

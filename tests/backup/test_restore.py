@@ -36,10 +36,15 @@ class RestoreTests(BackupCase):
             ("compaction", pb.CompactionRequest(revision=3)),
             ("alarm", pb.AlarmRequest(action="ACTIVATE", alarm="NOSPACE", memberID=1)),
             ("put", pb.PutRequest(key=b"rejected")),
+            ("auth_user_add", pb.AuthUserAddRequest(name="root", options={"no_password": True})),
+            ("auth_user_grant_role", pb.AuthUserGrantRoleRequest(user="root", role="root")),
+            ("auth_enable", pb.AuthEnableRequest()),
+            ("auth_role_add", pb.AuthRoleAddRequest(name="rejected")),
         ]:
             self.propose(kind, request)
             states[datetime.fromtimestamp(self.wall.seconds() + 0.5, UTC).isoformat()] = self.state()
             self.wait(1)
+        self.assertTrue(self.running.auth.enabled)
         self.stop()
         self.assertEqual(states, {time: self.restored("--to", time) for time in states})
         self.assertEqual(self.restored(), self.restored("--to=5m"))
