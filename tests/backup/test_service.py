@@ -91,6 +91,33 @@ class ArchiveTests(BackupCase):
         self.assertEqual(3, len(set(self.files("*.log")) - others))
         utl("backup", "verify", self.source)
 
+    def test_retention_after_loss(self):
+        """A snapshot whose file was lost does not displace an intact one."""
+        self.start(backup_interval_seconds=20, backup_keep=2)
+        self.put(2)
+        self.files("*.db")[1].unlink()
+        self.put(2)
+        self.assertEqual([(1, 5)], self.spans())
+        self.assertEqual(2, len(self.files("*.sha256")))
+
+    def test_timeline_without_snapshot(self):
+        """An older timeline is not silently restored in place of one that has no verified snapshot."""
+        self.start()
+        self.put()
+        before, [old] = self.state(), self.files("*.sha256")
+        self.stop()
+        (self.home / "member" / "backup-timeline").unlink()
+        self.start()
+        self.put()
+        [new] = set(self.files("*.sha256")) - {old}
+        new.unlink()
+        problem = f"timeline {new.parent.name} has no verified snapshot"
+        self.assertIn("several timelines", self.refusal())
+        self.assertIn(problem, self.refusal("--timeline", new.parent.name))
+        self.assertIn(problem, utl("backup", "verify", self.source, succeeds=False))
+        self.assertEqual([(1, 2)], self.spans())
+        self.assertEqual(before, self.restored("--timeline", old.parent.name))
+
     def test_shorter_log(self):
         """A log that lost archived entries starts a new timeline, and a restore must then choose one."""
         self.start()

@@ -121,10 +121,13 @@ class Timeline:
 
 
 def find_timelines(target: Target) -> list[Timeline]:
-    """Return the timelines that have a snapshot, oldest first."""
+    """Return the timelines, ordered by their newest snapshot; those without a verified one come first."""
     directories = defaultdict(list)
     for path in target.names(""):
         directory, slash, name = path.rpartition("/")
         directories[directory + slash].append(name)
     found = (Timeline(target, directory, names) for directory, names in directories.items())
-    return sorted((one for one in found if one.snapshots), key=lambda one: one.snapshots[-1].time_ms)
+    return sorted(
+        (one for one in found if one.snapshots or one.segments),
+        key=lambda one: one.snapshots[-1].time_ms if one.snapshots else 0,
+    )

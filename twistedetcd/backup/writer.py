@@ -144,11 +144,12 @@ class TimelineWriter:
     def prune(self, verified: SnapshotFile, keep: int) -> None:
         """Keep ``keep`` snapshots, including the one just ``verified``, and the segments that follow them."""
         timeline = self._list()
-        snapshots = [*(one for one in timeline.snapshots if one != verified), verified]
-        for snapshot in snapshots[:-keep]:
+        others = [one for one in timeline.snapshots if one != verified and one.name in timeline.names]
+        kept = [*others, verified][-keep:]
+        for snapshot in sorted(set(timeline.snapshots) - set(kept)):
             self._target.delete(self.directory + snapshot.name + VERIFIED)
             self._target.delete(self.directory + snapshot.name)
-        oldest = min(snapshots[-keep:])
+        oldest = min(kept)
         for segment in timeline.segments[:-1]:  # the newest one marks the end of the archive
             if segment.last <= oldest.last:
                 self._target.delete(self.directory + segment.name)

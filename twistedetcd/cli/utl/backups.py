@@ -75,7 +75,7 @@ class Backups:
         self._notice = notice
         self._progress = progress
         found = find_timelines(open_target(source))
-        if not found:
+        if not any(one.snapshots for one in found):
             raise BackupError(f"no backups found in {source}")
         self._timelines = [one for one in found if timeline in ("", one.id)]
         if not self._timelines:
@@ -86,6 +86,8 @@ class Backups:
         for timeline in self._timelines:
             cluster, member = ["-", "-", *timeline.directory.split("/")[:-2]][-2:]
             snapshots = [one for one in timeline.snapshots if one.name in timeline.names]
+            if not snapshots:
+                self._notice(f"Warning: {_no_snapshot(timeline)}")
             while snapshots:
                 first = snapshots[0]
                 end = self._end(timeline, first)
@@ -108,7 +110,7 @@ class Backups:
 
     def verify(self, report: Callable[[str], None]) -> None:
         """Replay from each snapshot to the next one and compare their hashes; report each span."""
-        problems = []
+        problems = [_no_snapshot(one) for one in self._timelines if not one.snapshots]
         for timeline in self._timelines:
             replayed: dict[int, tuple[int, int]] = {}  # hashes by log index
             for start, following in zip_longest(timeline.snapshots, timeline.snapshots[1:]):
@@ -175,6 +177,8 @@ class Backups:
                 "compare them with `backup list` and choose one with --timeline"
             )
         [timeline] = self._timelines
+        if not timeline.snapshots:
+            raise BackupError(_no_snapshot(timeline))
         if not (starts := starting_points(timeline, goal)):
             _, revision, time_ms = timeline.snapshots[0]
             raise BackupError(f"the oldest restorable state is revision {revision} at {_timestamp(time_ms)}")
@@ -233,6 +237,10 @@ def _hashes(backend: IBackend) -> tuple[int, int]:
     with closing(backend.read()) as view:
         others = checksum((LEASE, AUTH_USERS, AUTH_ROLES, ALARM), lambda name: view.range(name, b"", None))
     return hash_of(Found(backend, [], 0), 0).hash, others.crc
+
+
+def _no_snapshot(timeline: Timeline) -> str:
+    return f"timeline {timeline.id} has no verified snapshot (a .db file with its .sha256 file)"
 
 
 def _ids(timelines: Sequence[Timeline]) -> str:
