@@ -241,7 +241,7 @@ class Lock(handles.BaseLock):
 
     @property
     def held(self) -> HeldLock | None:
-        """The calling task's acquisition, even if lost; otherwise the current one, if there is any."""
+        """The `HeldLock` that this task acquired, even if since lost; else another task's, or ``None``."""
         held = self._lock().held
         return None if held is None else HeldLock(self._session().thread, held)
 

@@ -20,13 +20,16 @@ class LineOwner(Protocol):
     """The callbacks that a reconnecting peer connection (`Line`) invokes."""
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> Hello | None:
-        """Validate the peer's handshake.  This and the next three methods are as in `Owner`."""
+        """Validate the peer's handshake message; raise `Refused` to reject the connection."""
 
-    def taken(self, connection: PeerConnection, kind: Kind, body: bytes) -> None: ...
+    def taken(self, connection: PeerConnection, kind: Kind, body: bytes) -> None:
+        """Handle a received frame."""
 
-    def heard(self, connection: PeerConnection, received_bytes: int) -> None: ...
+    def heard(self, connection: PeerConnection, received_bytes: int) -> None:
+        """Record that bytes arrived from the peer."""
 
-    def round_trip(self, connection: PeerConnection, seconds: float) -> None: ...
+    def round_trip(self, connection: PeerConnection, seconds: float) -> None:
+        """Record a measured round-trip time."""
 
     def connected(self, line: Line) -> None:
         """Handle an outbound connection that has completed its handshake."""

@@ -67,7 +67,7 @@ class Versions:
         self._log_capabilities()
 
     def _log_capabilities(self) -> None:
-        """Log the line that some supervisors wait for at every start."""
+        """Log etcd's ``enabled capabilities for version`` line, which some supervisors await at startup."""
         if self._cluster.version:
             minor = ".".join(self._cluster.version.split(".")[:2])
             log_event(self._log.info, "enabled capabilities for version", cluster_version=minor)

@@ -46,7 +46,7 @@ def _text(draw: random.Random, text: str) -> str:
 
 
 def configuration(draw: random.Random) -> None:
-    """Check that random settings produce a ``Config`` or one of the three documented exceptions."""
+    """Check that random settings parse, or raise only ``Answered``, ``UsageError`` or ``ConfigError``."""
     arguments = []
     for _ in range(draw.randint(0, 4)):
         dashes, name, value = draw.choice(["-", "--"]), _text(draw, draw.choice(NAMES)), draw.choice(VALUES)

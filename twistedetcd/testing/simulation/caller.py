@@ -80,7 +80,7 @@ class Caller:
         return _PendingCall(self, machine, request, timeout_seconds).answered
 
     def call(self, received: Any, ended: Any) -> ClientCall:
-        """Create an RPC that is not recorded in the history."""
+        """Create an RPC that is left out of the operation history checked for linearizability."""
         return ClientCall(self.world, self.random, self.road, received, ended, self.headers)
 
     @property
