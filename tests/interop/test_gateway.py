@@ -53,8 +53,8 @@ class GatewayProcessTests(SynchronousTestCase):
     def test_refused(self) -> None:
         """A mistake is said in two lines: which flag it is, and where they are listed."""
         for flag, reason in (
-            ("--retry-delay=5", 'invalid value "5" for flag --retry-delay: must be a duration, '),
-            ("--endpoints=a", 'invalid value "a" for flag --endpoints: '),
+            ("--retry-delay=5", 'invalid argument "5" for "--retry-delay" flag: time: missing unit'),
+            ("--endpoints=a", 'invalid argument "a" for "--endpoints" flag: '),
             ("--retry=5s", "unknown flag: --retry"),
         ):
             command = [script("twistedetcd"), "gateway", "start", flag]
