@@ -42,7 +42,7 @@ def open_target(location: str) -> Target:
     bucket, path = parse_location(location, "the backup location")
     if bucket:
         if find_spec("boto3") is None:
-            raise BackupError("backups in S3 need boto3: pip install 'twistedetcd[s3]'")
+            raise BackupError("backups in S3 need boto3: pip install '.[s3]' in a checkout")
         return S3Target(bucket, path)
     root = Path(path).absolute()
     if any(os.path.exists(one) and not os.path.isdir(one) for one in (root, *root.parents)):
