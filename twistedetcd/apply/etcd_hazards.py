@@ -19,7 +19,11 @@ def puts_deleted_key(transaction: Transaction) -> bool:
 
 
 def _follow(operations: Sequence[Operation], deleted_from: bytes | None) -> tuple[bool, bytes | None]:
-    """Return whether a deleted key is put, and the lowest start of an open-ended delete so far."""
+    """
+    Scan transaction operations for a put of a key that an earlier open-ended range delete covers.
+
+    Return whether one was found, and the lowest start key of the open-ended deletes seen so far.
+    """
     for kind, request in operations:
         if kind == PUT and deleted_from is not None and request.key >= deleted_from:
             return True, deleted_from
@@ -34,7 +38,7 @@ def _follow(operations: Sequence[Operation], deleted_from: bytes | None) -> tupl
 
 
 def has_fallible_range(transaction: Transaction, auth_enabled: bool) -> bool:
-    """Return whether a top-level range could fail when the transaction is applied."""
+    """Return whether a transaction has a top-level Range that could fail on its revision or permissions."""
     operations = (*transaction.success, *transaction.failure)
     return any(kind == RANGE and (auth_enabled or request.revision) for kind, request in operations)
 

@@ -22,9 +22,9 @@ _MISREAD_ENTRY_SIZES = range(16 * 1024, 64 * 1024)
 
 def misread_put(data: bytes) -> InternalRaftRequest | None:
     """
-    Return the put that release 0.1.0 took an entry for, or ``None`` if that release agreed with protobuf.
+    Reproduce release 0.1.0's misparsing of a put entry; return ``None`` if the entry is unaffected.
 
-    It read at most two bytes of a value's length, and accepted the put if that length happened to reach the
+    That release read at most two bytes of a value's length, and accepted the put if that length reached the
     end of the request. That is never the case for a canonical encoding.
 
     Raises:
@@ -48,9 +48,10 @@ def misread_put(data: bytes) -> InternalRaftRequest | None:
 
 def parse_deeply_nested(data: bytes) -> InternalRaftRequest:
     """
-    Parse an entry that exceeds protobuf's nesting limit although its parts did not on arrival.
+    Parse a log entry piece by piece, because as a whole it exceeds protobuf's nesting limit.
 
-    The entry adds a level to the request, and release 0.1.0 parsed a transaction's operations separately.
+    The request could still be accepted on arrival, because the entry adds one nesting level and release
+    0.1.0 parsed a transaction's operations separately.
 
     Raises:
         google.protobuf.message.DecodeError: The entry is malformed.

@@ -294,14 +294,19 @@ def _parse(data: bytes) -> InternalRaftRequest:
 
 
 def is_from_etcd(data: bytes) -> bool:
-    """Return whether Go etcd encoded an entry. Its header comes first only in auth and cluster requests."""
+    """
+    Return whether Go etcd, rather than twistedetcd, encoded a Raft entry.
+
+    Go etcd starts an entry with the request header only for auth and cluster requests; those are recognized
+    by their request ID.
+    """
     number = request_id(data)
     return not number or etcd_entries.is_etcd_id(number)
 
 
 def check_limits(kind: str, message: Any) -> None:
     """
-    Check the limits that etcd does not have, before a request is proposed.
+    Reject an overlong user or role name before its creation is proposed; etcd lacks this check.
 
     Raises:
         NameTooLongError: The name of a new user or role is longer than a backend key may be.

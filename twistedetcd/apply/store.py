@@ -158,7 +158,7 @@ class StoreApplier:
         return begin(self._transacting(parts, succeeded, entry))
 
     def _put_all(self, puts: Sequence[txn.Operation], succeeded: bool, entry: Entry) -> bytes:
-        """Apply a transaction branch that consists only of plain puts."""
+        """Apply a transaction branch that has only puts without options; return the encoded response."""
         if self._lessor.lease_of:
             for _, put in puts:
                 self._lessor.detach(put.key)

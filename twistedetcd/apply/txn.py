@@ -121,7 +121,7 @@ Asked = Message | PlainPut | Transaction
 
 
 def messages(asked: Asked) -> Iterator[Any]:
-    """Yield a request as a protobuf message or, for a `Transaction`, each compare and operation."""
+    """Yield a request's protobuf message or, for a `Transaction`, one per compare and operation."""
     for one in requests(asked) if isinstance(asked, Transaction) else (asked,):
         yield one.message() if isinstance(one, PlainPut) else one
 
@@ -196,7 +196,11 @@ def _compare(view: ITransaction, compares: Sequence[Compare], pace: Pace) -> Wor
 
 
 def all_hold(store: IKV, compares: Sequence[Compare]) -> bool | None:
-    """Return whether all compares hold, or ``None`` if they include a range or are too many for one step."""
+    """
+    Return whether all of a transaction's compares are true, without yielding to the reactor.
+
+    Return ``None`` if that could take too long: a compare covers a key range, or there are too many compares.
+    """
     if len(compares) > SLICE_KEYS:
         return None
     hold = True
@@ -244,7 +248,7 @@ def _matches(compare: Compare, item: KeyValue) -> bool:
 
 def check(store: IReadView, path: Path, check_put: Callable[[Put], None]) -> None:
     """
-    Refuse a transaction if an operation on the path taken would fail.
+    Reject a transaction if any operation in its chosen branch would fail.
 
     Args:
         store: The state before the transaction.
@@ -292,7 +296,7 @@ def _flattened(path: Path) -> Iterator[Operation]:
 
 
 def are_plain_puts(operations: Sequence[Operation]) -> bool:
-    """Return whether the operations are all plain puts, and few enough to apply without yielding."""
+    """Return whether all operations are puts without options, and few enough to apply without yielding."""
     return len(operations) <= SLICE_KEYS and {type(request) for _, request in operations} <= {PlainPut}
 
 
@@ -314,7 +318,7 @@ def are_gets(operations: Sequence[Operation]) -> bool:
 
 
 def get_all(store: IReadView, gets: Sequence[Operation]) -> list[bytes]:
-    """Check and execute operations that satisfy `are_gets`; return their encoded ``ResponseOp`` messages."""
+    """Execute a transaction's single-key reads, and return their encoded ``ResponseOp`` messages."""
     results = []
     for _, request in gets:
         revision = request.revision

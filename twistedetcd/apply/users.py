@@ -27,7 +27,7 @@ _PASSWORD_BYTES_MAX = 72  # bcrypt's limit
 
 def etcd_password_hash(password: str, hashed: str, entry: bytes = b"") -> str:
     """
-    Return a ``hashedPassword`` that has the effect which etcd gives to a request's two password fields.
+    Return the base64 password hash that Go etcd derives from ``password`` and ``hashedPassword``.
 
     Go's base64 decoder skips line breaks, and is stricter than Python's about padding. etcd 3.4 logged plain
     passwords; their salt is derived from ``entry``, so that all members compute the same hash.

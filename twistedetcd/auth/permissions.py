@@ -64,11 +64,16 @@ def _add(keys: Intervals, key: bytes, end: bytes) -> None:
 
 
 def has_ambiguous_order(permissions: Sequence[Permission]) -> bool:
-    """Return whether etcd may order a role's permissions differently, which affects later grants."""
+    """
+    Return whether Go etcd's unstable sort may order a role's permissions differently from this server.
+
+    This needs more than ``STABLE_SORT_MAX`` permissions, two of which share a start key. The order affects
+    later grants.
+    """
     return len(permissions) > max(STABLE_SORT_MAX, len({permission.key for permission in permissions}))
 
 
 def is_ambiguous_grant(permissions: Sequence[Permission], granted: Permission) -> bool:
-    """Return whether a grant may give etcd a different role than this server."""
+    """Return whether a grant may leave a role with different permission lists on Go etcd and this server."""
     ends = [permission.range_end for permission in permissions if permission.key == granted.key]
     return ends != [granted.range_end] and has_ambiguous_order([*permissions, granted])

@@ -375,13 +375,17 @@ class AuthStore:
         Return the key ranges for which a caller lacks the given access.
 
         Raises:
-            EtcdError: As in `check`; raised by the call, not during iteration.
+            EtcdError: The caller is anonymous, unknown or has a stale auth revision; raised before iteration.
         """
         rights = self._current_permissions(caller)
         return iter(()) if rights.is_root else rights.of(access).gaps()
 
     def open_to(self, caller: Caller | None, access: Access) -> Intervals:
-        """Return the keys to which a caller has the given access, or raise `EtcdError` as `check` does."""
+        """
+        Return the key ranges to which a caller has the given access; all keys if auth is disabled.
+
+        Raise `EtcdError` if the caller is anonymous, unknown or has a stale auth revision.
+        """
         if self.enabled and not (rights := self._current_permissions(caller or NOBODY)).is_root:
             return rights.of(access)
         everything = Intervals()

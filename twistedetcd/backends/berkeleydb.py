@@ -50,7 +50,7 @@ _HOME = "db.berkeleydb"
 
 @implementer(IReadTransaction)
 class BerkeleyDBView:
-    """A committed state: the current records, overlaid with the undo log of that state."""
+    """A Berkeley DB read transaction, isolated from later writes by an undo log of the old values."""
 
     def __init__(self, backend: BerkeleyDBBackend) -> None:
         self._backend = backend
@@ -89,7 +89,11 @@ class BerkeleyDBView:
             position = records[-1][0] + b"\0"
 
     def _scan(self, start: bytes, end: bytes) -> Sequence[tuple[bytes, bytes | None]]:
-        """Return the next run of unchanged records, or else the next changed one."""
+        """
+        Return the next records of a key range as of this read transaction.
+
+        The result is either consecutive unmodified records from the file, or one old value from the undo log.
+        """
         try:
             with self._backend.mutex:
                 changed = self._undo.next_key(start, end)
@@ -193,7 +197,11 @@ class BerkeleyDBBackend:
     def _write_bucket(
         self, transaction: Any, bucket: bytes, values: Mapping[bytes, bytes | None], end: bytes | None
     ) -> bytes:
-        """Write to a bucket whose keys are below ``end`` (``None`` if it is new); return its new end."""
+        """
+        Apply puts and deletes to a bucket, and return an exclusive upper bound on its keys.
+
+        ``end`` is the previous upper bound, or ``None`` for a new bucket.
+        """
         prefix, file = _prefix(bucket), self.file
         if end is None:
             end = prefix + b"\0"
@@ -244,7 +252,7 @@ def _prefix(bucket: bytes) -> bytes:
 
 
 def _bucket_ends(file: RecordFile) -> dict[bytes, bytes]:
-    """Return for each bucket a key above all of its keys."""
+    """Return a map from each bucket name to an exclusive upper bound on the bucket's stored keys."""
     ends = {}
     last = file.key_before(b"\xff" * (_KEY_BYTES_MAX + 2))
     while last is not None:

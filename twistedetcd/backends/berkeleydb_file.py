@@ -42,7 +42,7 @@ class RecordFile:
 
     Attributes:
         size_bytes: The size of the file at the last call of `measure`.
-        size_in_use_bytes: The same without free pages.
+        size_in_use_bytes: ``size_bytes`` minus the size of the free pages.
     """
 
     def __init__(self, environment: Any) -> None:
@@ -63,7 +63,7 @@ class RecordFile:
         return None if stored is None else self._join(key, stored)
 
     def items(self, start: bytes, end: bytes, count_max: int, bytes_max: int) -> list[tuple[bytes, bytes]]:
-        """Return the records in [``start``, ``end``), up to the one that reaches either limit."""
+        """Return the records in [``start``, ``end``), stopping on reaching ``count_max`` or ``bytes_max``."""
         found = []
         with closing(self._records.cursor()) as cursor:
             record = cursor.set_range(start)
@@ -94,7 +94,7 @@ class RecordFile:
         return value
 
     def _split(self, key: bytes, value: bytes) -> Iterator[tuple[Any, bytes, bytes]]:
-        """Yield the tree, key and data of each item that stores a part of a record."""
+        """Split a record into its head and any value fragments; yield ``(B-tree, key, data)`` for each."""
         if self._fragments is None:
             yield self._records, key, value
             return
@@ -127,7 +127,7 @@ class RecordFile:
 
     def measure(self) -> None:
         """
-        Update the sizes after a commit.
+        Update ``size_bytes`` and ``size_in_use_bytes`` after a commit.
 
         Berkeley DB counts free pages by reading each of them, and in the legacy layout all other pages too.
         Between two counts, free space is therefore estimated from the records written and deleted.

@@ -50,7 +50,7 @@ def is_lmdb(path: str) -> bool:
 
 @implementer(IReadTransaction)
 class LMDBView:
-    """A read transaction."""
+    """An LMDB read transaction: a consistent view of the database as of when it was opened or renewed."""
 
     def __init__(self, backend: LMDBBackend) -> None:
         self._backend = backend

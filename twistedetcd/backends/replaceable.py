@@ -81,17 +81,17 @@ class ReplaceableBackend:
     # Swapping the backend.
 
     def note(self) -> None:
-        """Start recording written batches."""
+        """Start recording the batches written to the backend, so that they can be replayed on a copy."""
         self._noted = []
 
     def noted(self) -> list[Batch]:
-        """Return and clear the recorded batches.  Must not run concurrently with a write."""
+        """Return and clear the write batches recorded for replay on a copy. No write may be in progress."""
         assert self._noted is not None, "batches are not being recorded"
         noted, self._noted = self._noted, []
         return noted
 
     def forget(self) -> None:
-        """Stop recording batches."""
+        """Stop recording write batches for replay on a copy of the backend."""
         self._noted = None
 
     def replace(self, engine: IBackend, unused: Callable[[], None]) -> None:
@@ -103,7 +103,7 @@ class ReplaceableBackend:
             unused()
 
     def begun(self, engine: IBackend) -> None:
-        """Register an open view of a backend."""
+        """Count a new read transaction on a backend, which keeps that backend open even if it is replaced."""
         self._views[id(engine)] = self._views.get(id(engine), 0) + 1
 
     def ended(self, engine: IBackend) -> None:

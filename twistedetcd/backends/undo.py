@@ -14,17 +14,17 @@ MEMORY_BYTES_MAX = 4 << 20
 
 class UndoLog:
     """
-    The values that keys had in one committed state, for those keys that have changed since.
+    The old values of keys changed since one commit, so that readers of that commit stay isolated.
 
     This class is not thread-safe.
 
     Args:
         directory: Where values beyond `MEMORY_BYTES_MAX` are kept, in a file without a name.
-        ends: For each bucket of that state, a key above all of its keys.
+        ends: For each bucket, an exclusive upper bound on its keys at that commit.
 
     Attributes:
-        ends: As given.  Keys from there on are invisible, so appending a record adds nothing to the log.
-        views: The open views of that state.
+        ends: Readers ignore keys from these bounds on, so appending a record adds nothing to the log.
+        views: The open read transactions at that commit.
     """
 
     def __init__(self, directory: str, ends: Mapping[bytes, bytes]) -> None:

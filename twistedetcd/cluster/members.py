@@ -34,7 +34,7 @@ class Cluster(Roster):
 
     Args:
         overlay: The backend write buffer in which they are stored.
-        learners_max: See `Roster`.
+        learners_max: The maximum number of learners; must be the same on all members.
     """
 
     def __init__(self, overlay: IOverlay, learners_max: int = LEARNERS_MAX) -> None:

@@ -29,6 +29,6 @@ class Deadlines:
         self._items.remove(_ITEM.pack(at, lease_id))
 
     def due(self, now: float, limit: int) -> list[tuple[float, int]]:
-        """Return the first ``limit`` leases that are due by now, with their times; they are not removed."""
+        """Return up to ``limit`` (deadline, lease ID) pairs due by ``now``, without removing them."""
         items = self._items.keys(None, _ITEM.pack(now, _LAST_ID))
         return [_ITEM.unpack(item) for item in islice(items, limit)]

@@ -39,7 +39,7 @@ class _Lease:
     Attributes:
         ttl: The granted TTL in seconds.
         remaining_ttl: The TTL left at the last checkpoint; 0 if there was none since the grant or renewal.
-        noted: Whether such a checkpoint has been applied or proposed.
+        noted: Whether a checkpoint has been applied or proposed since the grant or renewal.
         era: The leadership period in which ``expiry``, ``queued`` and ``checkpoint_at`` are valid; negated
             until a newly granted lease's countdown starts.
         expiry: When the lease expires.

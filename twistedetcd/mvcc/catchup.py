@@ -30,9 +30,9 @@ def find_events(
     store: Store, cohort: Interests, last: int, others: dict[int, Interests]
 ) -> Work[tuple[int, Found | None]]:
     """
-    Read history up to revision ``last`` or the size limit, and collect the events that match a cohort.
+    Read past revisions up to ``last`` or a size limit, and collect events for a set of lagging watches.
 
-    Cohorts in ``others`` that need some of the same revisions are merged into ``cohort``.
+    Sets of lagging watches in ``others`` that need some of the same revisions are merged into ``cohort``.
 
     Returns:
         The last fully read revision, and the events (``None`` if a concurrent compaction may have left gaps).
@@ -65,7 +65,12 @@ def find_events(
 
 
 def _merge_cohorts(cohort: Interests, others: dict[int, Interests], reached: int) -> None:
-    """Merge other cohorts that need a revision that was read, up to `JOINING_MAX` watches."""
+    """
+    Merge other sets of lagging watches into ``cohort``, so that they share one read of past revisions.
+
+    A set qualifies if its next revision is between ``cohort.next`` and ``reached``. At most `JOINING_MAX`
+    watches are moved.
+    """
     capacity = JOINING_MAX
     for number, other in list(islice(others.items(), OTHERS_MAX)):
         if cohort.next <= other.next <= reached and other.count <= capacity:

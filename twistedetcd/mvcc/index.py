@@ -90,7 +90,11 @@ class Index:
         return created, version
 
     def delete(self, key: bytes, record_key: bytes) -> bool:
-        """Add a tombstone at the unmarked ``record_key``; return false if the key does not exist."""
+        """
+        Record a key's deletion in the index; return false if the key does not exist.
+
+        ``record_key`` is the encoded revision of the deletion, without the tombstone suffix.
+        """
         self._compared = None
         before = self._live.pop(key, None)
         if before is None:
@@ -163,7 +167,7 @@ class Index:
         return main_of(record_key)
 
     def _restore(self, key: bytes, record_key: bytes, created: bytes, version: int) -> None:
-        """Index one stored record.  A tombstone's ``record_key`` includes its mark."""
+        """Add one backend record to the index. For a deletion, ``record_key`` has the tombstone suffix."""
         entry = record_key + _NUMBER.pack(version) + created
         is_put = len(record_key) == RECORD_KEY_BYTES
         if is_put and self._live.insert(key, entry):
@@ -223,7 +227,12 @@ class Index:
         return len(self._live.keys(key, end or None, False, end != b""))
 
     def by_creation(self, key: bytes, end: bytes, last: bool, created_max: int) -> tuple[bytes | None, int]:
-        """Return the record key of the first or last key created by ``created_max``, and the match count."""
+        """
+        Find the key with the lowest create revision in a range, or the highest if ``last`` is true.
+
+        A nonzero ``created_max`` excludes keys created after that revision. Return the key's backend record
+        key (or ``None``) and the number of keys considered.
+        """
         entries = list(self._live.itervalues(key, end or None, False, end != b""))
         # Varints read as little-endian integers sort like the values that they encode.
         created = [
@@ -261,7 +270,7 @@ class Index:
         return found[: limit or None], len(found)
 
     def count_at(self, key: bytes, end: bytes, main: int) -> int | None:
-        """Count a range's keys at a revision; return ``None`` if it predates the log of recent changes."""
+        """Count a range's keys at a revision, or return ``None`` if it is too old to count without a scan."""
         at, recent = main.to_bytes(8, "big"), self._recent
         if at < self._restored[:8] or (len(recent) == RECENT_MAX and at < recent[0][0][:8]):
             return None
@@ -345,7 +354,7 @@ class Index:
             names = list(islice(self._past.keys(names[-1], None, True), _SCAN_KEYS))
 
     def _obsolete_bytes(self, key: bytes, slots: bytearray, at: bytes) -> int:
-        """Return the length of the prefix of ``slots`` that is invisible at revision ``at`` or later."""
+        """Return how many leading bytes of a key's packed revision list a compaction at ``at`` can drop."""
         entry = self._live.get(key)
         if entry is not None and entry[:8] <= at:
             keep = len(slots)
@@ -362,7 +371,7 @@ class Index:
 
 
 def _newest(slots: bytearray, at: bytes) -> int:
-    """Return the offset of the newest slot at or below revision ``at``; negative if there is none."""
+    """Return the offset of the newest revision <= ``at`` in a key's packed revisions; negative if none."""
     if slots[-_SLOT : 8 - _SLOT] <= at:
         return len(slots) - _SLOT  # the common case: prev_kv for a new event
     low, high = 0, len(slots) // _SLOT

@@ -27,7 +27,9 @@ _BYTES_PER_KEY = SLICE_BYTES // SLICE_KEYS
 
 class Inspection:
     """
-    One query of a store.  A read transaction must stay open meanwhile, to hold back new compactions.
+    A read-only operator query of the store's key tree, recent changes or space usage.
+
+    The caller must keep a read transaction open during the query, to hold back new compactions.
 
     Keys outside ``readable`` affect neither the entries nor the counts of a result.
     """
@@ -40,7 +42,11 @@ class Inspection:
         self._pace = Pace()
 
     def _ranges(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Yield the readable ranges under a prefix from ``start`` on.  An empty end is unbounded."""
+        """
+        Yield the key ranges under a prefix that the user may read, from ``start`` on.
+
+        An empty range end means that the range is unbounded.
+        """
         prefix_end = _end_of(prefix)
         for low, high in self._readable.items():
             first, end = max(low, prefix, start), min(filter(None, (high, prefix_end)), default=b"")
@@ -67,7 +73,11 @@ class Inspection:
         return page
 
     def _next_key(self, prefix: bytes, start: bytes, search: bytes, main: int) -> Work[bytes]:
-        """Return the first matching key at a revision, or empty bytes."""
+        """
+        Return the next readable key at revision ``main`` that contains ``search`` after ``prefix``.
+
+        The search begins at the key ``start``, and returns empty bytes if no key matches.
+        """
         index, wanted, skip = self._index, 1, len(prefix)
         self._pace.spend(self._readable.weight)
         for first, end in self._ranges(prefix, start):
@@ -190,7 +200,11 @@ class _Row:
 
 
 class _Totals:
-    """Sums sorted keys by prefix, holding only the current key's ancestors and the largest finished rows."""
+    """
+    Totals space usage by key prefix, from keys added in sorted order.
+
+    To bound memory, only the current key's prefixes and the largest completed totals are kept.
+    """
 
     def __init__(self, prefix: bytes, depth: int, limit: int) -> None:
         self._depth = depth
@@ -250,7 +264,11 @@ def _count_change(change: RevisionChanges, version: bytes) -> None:
 
 
 def _child_prefix(key: bytes, prefix: bytes) -> bytes | None:
-    """Return a key's next level under a prefix, if any.  A leading separator is not a level of its own."""
+    """
+    Return the subdirectory of ``prefix`` that contains ``key``, or ``None`` if the key is a direct child.
+
+    For example, ``/a/b/c`` under ``/a/`` gives ``/a/b/``. A separator right after the prefix does not count.
+    """
     at = key.find(SEPARATOR, len(prefix) + 1)
     return None if at < 0 else key[: at + 1]
 

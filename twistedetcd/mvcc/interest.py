@@ -146,7 +146,7 @@ class Interests:
         self.count += 1
 
     def _enter(self, group: Group) -> None:
-        """Index a group, which must not duplicate an existing range and options."""
+        """Add a watch group to the lookup table, which must have none with the same key range and options."""
         table = self._tables.get(group.options)
         if table is None:
             table = self._tables[group.options] = _Table()
@@ -175,7 +175,7 @@ class Interests:
             del self._tables[group.options]
 
     def bring(self, group: Group) -> None:
-        """Move a group into this set.  Its watches must not need a revision below `next`."""
+        """Move a watch group here from another set. Its watches must not need a revision below `next`."""
         home, next = group.home, group.next
         count = sum(map(len, group.receivers.values()))
         home._leave(group)
@@ -209,7 +209,7 @@ class Interests:
                 yield from watches
 
     def concerned(self, changes: Iterable[Change]) -> dict[Group, list[Change]]:
-        """Map each group that matches any of ``changes`` to its matching changes."""
+        """Map each watch group to the key changes that it watches, omitting groups with none."""
         found: dict[Group, list[Change]] = {}
         for options, table in self._tables.items():
             for change in changes:
@@ -224,7 +224,7 @@ class Interests:
         return found
 
     def touched(self, puts: list[bytes], deletes: list[bytes]) -> Iterator[Group]:
-        """Yield the groups that match any of the sorted put or deleted keys, possibly with duplicates."""
+        """Yield the watch groups that match any of the sorted put or deleted keys, possibly repeatedly."""
         for options, table in self._tables.items():
             for keys in (puts if options.puts else (), deletes if options.deletes else ()):
                 if keys:

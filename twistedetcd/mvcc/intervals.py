@@ -130,7 +130,7 @@ def _removed(node: _Node[T] | None, range: Range) -> _Node[T] | None:
 
 
 def _update(node: _Node[T]) -> int:
-    """Update ``height`` and ``farthest`` from the children; return how much higher the left side is."""
+    """Recompute an AVL node's height and maximum range end; return its left minus right subtree height."""
     height = higher = 0
     farthest = node.range[1]
     left, right = node.left, node.right

@@ -19,7 +19,7 @@ NEVER: Final = 1 << 63
 
 class Large:
     """
-    Tracks unpublished large revisions and the watch groups that they affect.
+    Tracks which watch groups are affected by undelivered revisions that have very many key changes.
 
     Only the lowest and highest changed keys are kept.  A group added between slices is treated as affected if
     its range overlaps them, and reads any events from history.
@@ -36,7 +36,7 @@ class Large:
         self._concerned: dict[Group, None] = {}
 
     def look(self, interests: Interests, changes: Changes) -> None:
-        """Record the watch groups that match one slice of a large revision."""
+        """Record which watch groups match a batch of key changes from a very large transaction."""
         self.last = changes[0][0]
         if self.first == NEVER:
             self.first = self.last
@@ -48,7 +48,12 @@ class Large:
         self._concerned.update(dict.fromkeys(interests.touched(puts, deletes)))
 
     def take_concerned(self, fresh: list[Group]) -> Iterator[Group]:
-        """Yield and clear the affected groups, including overlapping ones among the newly added ``fresh``."""
+        """
+        Yield the watch groups affected by a very large transaction, and reset the recorded set.
+
+        ``fresh`` lists groups added during the transaction; they count as affected if their range overlaps
+        the span of changed keys.
+        """
         concerned, self._concerned = self._concerned, {}
         yield from concerned
         for group in fresh:

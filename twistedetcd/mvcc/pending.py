@@ -75,7 +75,7 @@ class Pending:
 
     @property
     def has_removal_backlog(self) -> bool:
-        """Whether a compaction should pause until the backend has committed the sealed batch."""
+        """Whether so many deletions are buffered that compaction should wait for the commit in flight."""
         return self._sealed is not None and len(self._removed) >= REMOVALS_MAX
 
     # Writing.
@@ -117,7 +117,7 @@ class Pending:
     # Reading.
 
     def record(self, record_key: bytes) -> bytes:
-        """Return an indexed record; raise `BackendError`, which is fatal, if the backend lacks it."""
+        """Return the encoded ``KeyValue`` at a revision key; raise a fatal `BackendError` if missing."""
         record = self._records.get(record_key) or self._cache.get(record_key)
         if record is None:
             for part in self._parts:
@@ -131,7 +131,7 @@ class Pending:
         return record
 
     def records(self, record_keys: list[bytes]) -> list[bytes]:
-        """Return indexed records in the given order; raise `BackendError` if one is missing."""
+        """Return the encoded ``KeyValue`` at each revision key; raise `BackendError` if one is missing."""
         found: list[bytes | None] = list(map(self._cache.get, record_keys))
         if None not in found:
             return found  # type: ignore[return-value]
@@ -146,7 +146,7 @@ class Pending:
         return [record or self.record(key) for key, record in zip(record_keys, found, strict=True)]
 
     def in_pieces(self, record_keys: list[bytes]) -> Iterator[list[bytes]]:
-        """Yield the requested records in one or more chunks, each about one slice of work."""
+        """Yield the records for ``record_keys`` in chunks small enough not to stall the reactor."""
         # Most stores have only small records, which can be read at once without summing their sizes.
         at_once = max(1, READ_BYTES_MAX // max(1, self.record_bytes_max))
         if len(record_keys) <= at_once:
@@ -187,7 +187,7 @@ class Pending:
         return _merged(self._view, self._layers(bucket), bucket, start, end)
 
     def _layers(self, bucket: bytes) -> list[Mapping[bytes, bytes | None]]:
-        """Return a bucket's layers of pending writes; later layers take precedence."""
+        """Return a bucket's uncommitted writes as a list of mappings; later ones take precedence."""
         if bucket == KEY:
             return [*self._parts, self._records, self._sealed_removed, self._removed]
         return [batch[bucket] for batch in (self._sealed, self._open) if batch and bucket in batch]
@@ -219,7 +219,7 @@ class Pending:
 
     def seal(self) -> Batch | None:
         """
-        Seal and return the open batch, or return ``None`` if it is empty.
+        Freeze the buffered writes and return them as a batch to commit, or ``None`` if there are none.
 
         The caller must pass it to `IBackend.write` and call `committed` before sealing again.
         """
@@ -241,7 +241,7 @@ class Pending:
         return self._sealed
 
     def committed(self) -> list[Values]:
-        """Drop the sealed batch after the backend has committed it; return its now unused record parts."""
+        """Drop the batch that the backend has just committed; return its now unused record dictionaries."""
         self._view.renew()
         parts = self._parts[: self._sealed_parts]
         del self._parts[: self._sealed_parts]
@@ -254,7 +254,7 @@ class Pending:
 
     def become(self, other: Pending) -> None:
         """
-        Adopt the state of ``other`` after a snapshot installation, discarding the open batch.
+        Take over the write buffer ``other`` after a snapshot installation, discarding buffered writes.
 
         No commit may be in flight, and ``other`` must not be used again.
         """
@@ -276,7 +276,7 @@ class Pending:
 
 
 class Records(Mapping[bytes, bytes | None]):
-    """A batch's ``key`` bucket: one mapping over disjoint chunks of records and the deletions."""
+    """A read-only mapping that combines a write batch's new and deleted records for the ``key`` bucket."""
 
     def __init__(self, parts: Sequence[Values], removed: Values) -> None:
         self._parts, self._removed = parts, removed
@@ -331,9 +331,9 @@ def _in_order(
     view: IReadTransaction, parts: Sequence[Values], removed: Sequence[Values], start: bytes, end: bytes
 ) -> Iterator[tuple[bytes, bytes]]:
     """
-    Yield the records in [``start``, ``end``) from the view, then from ``parts``, which are in key order.
+    Yield the records in [``start``, ``end``) from the backend, then from the sorted buffers ``parts``.
 
-    A new view may already contain the sealed parts, so it is read only up to their first key.
+    ``view`` may already contain buffers that are being committed, so it is read only up to their first key.
     """
     parts = [part for part in parts if part]
     removed = [layer for layer in removed if layer]
@@ -355,7 +355,7 @@ def _merged(
     start: bytes,
     end: bytes | None,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Merge pending layers into a range of the view.  Later layers win, and ``None`` hides a key."""
+    """Yield a backend key range overlaid with buffered writes. Later layers win; ``None`` deletes a key."""
     overlay: Values = {}
     for layer in layers:
         overlay.update(layer)

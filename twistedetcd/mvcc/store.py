@@ -82,7 +82,9 @@ class Store:
 
     def become(self, other: Store) -> None:
         """
-        Adopt the content of ``other``, which must not be used again.  Call `Pending.become` first.
+        Replace this store's content with that of the store ``other``, which must not be used again.
+
+        Call `Pending.become` first.
 
         No transaction, compaction or hash may be in progress.
         """
@@ -156,7 +158,7 @@ class Store:
         return ReadTransaction(self, self._index, self._pending)
 
     def inspect(self, readable: Intervals) -> Inspection:
-        """Return an `Inspection` of the given keys."""
+        """Return an `Inspection` to query the keys in ``readable``, their changes and space usage."""
         return Inspection(self, self._index, self._pending, readable)
 
     @property
@@ -219,9 +221,9 @@ class Store:
         self, first: bytes, last: int, limit: int, bytes_max: int
     ) -> tuple[list[tuple[bytes, bytes]], bool]:
         """
-        Return (record key, record) pairs in revision order, and whether the limits left them complete.
+        Return past changes as (record key, record) pairs by revision, and false if a limit cut them short.
 
-        They run from record key ``first``, which must not be compacted, through main revision ``last``.
+        The pairs run from record key ``first``, which must not be compacted, through main revision ``last``.
         """
         return self._pending.history(first, _record_key(last + 1, 0), limit, bytes_max)
 

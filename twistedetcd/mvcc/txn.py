@@ -126,7 +126,7 @@ class WriteTransaction:
         return True
 
     def _show(self) -> None:
-        """Flush the buffered changes to `Store.show`, to bound the memory of a large transaction."""
+        """Pass the buffered key changes on for watch matching, to bound the memory of a large transaction."""
         assert self._noted is not None
         self._store.show(self._noted)
         self._noted.clear()

@@ -127,7 +127,7 @@ class Watches:
         return watch
 
     def _put(self, watch: Watch) -> None:
-        """Register a watch as synced, future or behind, according to its next revision."""
+        """File a watch as up to date, lagging or starting in the future, according to its next revision."""
         next = watch.since
         if next == self.revision + 1:
             self._synced.add(watch)
@@ -150,7 +150,7 @@ class Watches:
             self._unpublished.clear()
 
     def _take(self, watch: Watch) -> None:
-        """Remove a watch from the collection that holds it."""
+        """Remove a watch from whichever set it is in: synced, future, lagging or blocked on its receiver."""
         place: Any = watch.place
         self._departures += 1
         if type(place) is Group:
@@ -205,7 +205,7 @@ class Watches:
             self.wake()
 
     def _publish(self) -> None:
-        """Deliver one slice of queued revisions to synced watches."""
+        """Deliver a bounded number of queued revisions to the watches that are up to date."""
         unpublished = self._unpublished
         too_large = self._unpublished_bytes > UNPUBLISHED_BYTES_MAX
         if unpublished and (too_large or len(unpublished) > UNPUBLISHED_MAX):
@@ -272,7 +272,7 @@ class Watches:
             self._fall_behind(self._store.revision)
 
     def _fall_behind(self, revision: int) -> None:
-        """Turn the synced watches into a cohort that reads up to ``revision`` from history."""
+        """Mark all synced watches as lagging, so that they read events up to ``revision`` from the store."""
         while self._held:  # these need an earlier revision than the others
             self._move_held()
         cohort, self._synced = self._synced, Interests(revision + 1, synced=True)
@@ -287,13 +287,13 @@ class Watches:
     # Large revisions.
 
     def _look(self, changes: Changes) -> None:
-        """Match one slice of a large revision in progress against the synced watches."""
+        """Record which synced watches match a batch of key changes from a very large, open transaction."""
         if self._synced.fresh is None:
             self._synced.fresh = []
         self._large.look(self._synced, changes)
 
     def _hold(self, main: int) -> None:
-        """Mark the groups that match a large revision, so that only they read it from history."""
+        """Mark the watch groups affected by a very large revision to read its events from the store later."""
         if main < self._large.first:  # the first watch was added during this revision
             self._fall_behind(main)
             return
@@ -307,7 +307,7 @@ class Watches:
         self._reached(main)
 
     def _tell(self, receiver: Any, watches: Sequence[Watch], batch: Batch) -> list[Watch]:
-        """Deliver a batch to a receiver; return the still active watches for which it was refused."""
+        """Deliver events to a receiver; return the uncancelled watches for which it did not accept them."""
         if not watches:
             return []
         try:
@@ -350,7 +350,7 @@ class Watches:
                 reading.close()  # requeues its cohort now; PyPy would finalize the generator later
 
     def _gather(self) -> None:
-        """Assign one slice of lagging watches to cohorts by their next revision."""
+        """Group a bounded number of lagging watches by next revision, so that they can share store reads."""
         for watch in list(islice(self._behind, SLICE_GROUPS)):
             next = watch.since
             if watch.place is not self._behind:
@@ -376,7 +376,7 @@ class Watches:
             self.wake()
 
     def _move_held(self) -> None:
-        """Move one slice of the groups that match a large revision from the synced set into a cohort."""
+        """Move a bounded number of watch groups affected by a very large revision from synced to lagging."""
         held, leaving = self._held, self._leaving
         if not leaving.count:
             leaving.next = held[0].held
@@ -389,7 +389,7 @@ class Watches:
             self._wait(leaving)
 
     def _catch_up(self) -> Work[None]:
-        """Deliver the next batch of history to the cohort that has waited longest."""
+        """Deliver the next batch of past events to the set of lagging watches that has waited longest."""
         if not self._cohorts:
             return  # The watches were merged into another cohort.
         cohort = self._cohorts.pop(next(iter(self._cohorts)))
@@ -411,7 +411,7 @@ class Watches:
             self._wait(cohort)
 
     def _end_compacted(self, cohort: Interests, compacted: int) -> Work[None]:
-        """Cancel the watches in a cohort whose next revision has been compacted."""
+        """Cancel each lagging watch in ``cohort`` whose next revision has been compacted."""
         for count, watch in enumerate(list(cohort), 1):
             if watch.place is not None and watch.next < compacted:
                 self._compacted(watch)
@@ -427,7 +427,7 @@ class Watches:
             self._receiver_failed([watch])
 
     def _join(self, cohort: Interests) -> Interests:
-        """Move one slice of a caught-up cohort to the synced set, and return the remainder."""
+        """Move a bounded number of caught-up watch groups to the synced set; return those still to move."""
         synced = self._synced
         if synced.count < min(cohort.count, SLICE_GROUPS) and synced.fresh is None and not self._held:
             # Move the smaller set into the larger one.
@@ -462,7 +462,7 @@ class Watches:
     def _deliver_behind(
         self, group: Group, receiver: Any, watches: list[Watch], batch: Batch, reached: int
     ) -> None:
-        """Deliver a batch of history to a receiver, and mark its watches as slow if it is full."""
+        """Deliver past events to a receiver; if its buffer is full, mark its watches as slow."""
         watches = [watch for watch in watches if watch.place is group]
         for watch in self._tell(receiver, watches, batch):
             self._mark_slow(watch)

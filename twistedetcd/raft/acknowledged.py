@@ -32,7 +32,7 @@ def applied(raft: Raft, message: Message) -> None:
 
 
 def entries_applied(raft: Raft, entries: Sequence[Entry]) -> None:
-    """Advance the applied index past ``entries`` and release their share of the uncommitted size limit."""
+    """Advance the applied index past ``entries``, and subtract their size from the uncommitted bytes."""
     if entries:
         last = entries[-1].index
         _applied_to(raft, last, handed_out=last)

@@ -9,7 +9,7 @@ from twistedetcd.raft.types import Message
 
 
 def yield_to_leader(raft: Raft, message: Message) -> None:
-    """Follow the leader of this term, which sent ``message``, and handle the message."""
+    """Make a candidate follow the leader that sent ``message``, then handle the message as a follower."""
     raft.become_follower(message.term, message.sender)
     take_from_leader(raft, message)
 

@@ -29,7 +29,7 @@ _ANSWERS = {
 
 
 def hup(raft: Raft, message: Message) -> None:
-    """Campaign, with a pre-vote first if that is configured."""
+    """Handle MsgHup by starting an election, preceded by a pre-vote if that is enabled."""
     start(raft, Campaign.PRE_ELECTION if raft.config.pre_vote else Campaign.ELECTION)
 
 
@@ -108,7 +108,7 @@ def vote(raft: Raft, message: Message) -> None:
 
 
 def trace_vote(raft: Raft, message: Message, verdict: str, why: str = "", **fields: object) -> None:
-    """Trace the decision on a vote request; ``verdict`` and ``why`` are format texts."""
+    """Log the decision on a vote request; ``verdict`` and ``why`` are parts of the format string."""
     if raft.trace:
         raft.trace(
             "INFO",

@@ -10,7 +10,7 @@ from twistedetcd.raft.types import NOBODY, Message, MessageType, ReadState, Snap
 
 
 def hear_leader(raft: Raft, message: Message) -> None:
-    """Handle an append, heartbeat or snapshot: the sender leads, and the election timer starts over."""
+    """Handle an append, heartbeat or snapshot: record its sender as leader and reset the election timer."""
     raft.election_elapsed = 0
     raft.lead = message.sender
     take_from_leader(raft, message)

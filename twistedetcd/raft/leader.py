@@ -29,7 +29,7 @@ MemberReaction: TypeAlias = Callable[[Raft, Message, Progress], None]
 
 
 def from_member(reaction: MemberReaction) -> Callable[[Raft, Message], None]:
-    """Wrap a handler to ignore senders that are not in the configuration."""
+    """Wrap a Raft message handler so that it ignores senders outside the cluster configuration."""
 
     @wraps(reaction)
     def react(raft: Raft, message: Message) -> None:
@@ -245,7 +245,7 @@ def on_unreachable(raft: Raft, message: Message, progress: Progress) -> None:
 
 
 def beat(raft: Raft, message: Message) -> None:
-    """Send heartbeats."""
+    """Handle MsgBeat by sending a heartbeat to every other member."""
     broadcast_heartbeat(raft, raft.read_only.last_context())
 
 

@@ -1,8 +1,8 @@
 """
 The log as raft sees it: the storage, then the unstable tail, and how much of it is committed and applied.
 
-Invariant: applied <= applying <= committed <= last index.  An index is *applying* once it was handed out, and
-applied once that was acknowledged.
+Invariant: applied <= applying <= committed <= last index.  An index is *applying* once a Ready has included
+it, and applied once the caller has acknowledged applying it.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class RaftLog:
         return self.storage.first_index() if snapshot is None else snapshot.index + 1
 
     def last_index(self) -> int:
-        """Return the last index; that of the snapshot when no entry follows it."""
+        """Return the index of the last log entry, or the snapshot's index if the log has no entries."""
         unstable = self.unstable
         return unstable.offset + len(unstable.entries) - 1
 
@@ -73,8 +73,8 @@ class RaftLog:
         Return the term at ``index``.
 
         Raises:
-            LogCompactedError: It is below the first index by more than one.
-            LogUnavailableError: It is past the last one.
+            LogCompactedError: ``index`` is below ``first_index() - 1``.
+            LogUnavailableError: ``index`` is above ``last_index()``.
         """
         unstable = self.unstable
         if index < unstable.offset and unstable.snapshot is None:
@@ -198,7 +198,12 @@ class RaftLog:
         return last
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """The greatest index up to ``index`` whose term is not above ``term`` or not known, and that term."""
+        """
+        Return the index and term of the last entry that could match a peer's log after a rejected append.
+
+        This is the highest index up to ``index`` whose term is at most ``term``, or is unknown (returned as
+        0).
+        """
         while index > 0:
             try:
                 held = self.term(index)

@@ -197,10 +197,10 @@ class RawNode:
         """
         Propose a change of membership.
 
-        While another one may be unapplied, an empty entry takes its place in the log, without an error.
+        If an earlier change may still be unapplied, this proposal silently becomes an empty entry.
 
         Raises:
-            ProposalDroppedError: As for `propose`.
+            ProposalDroppedError: There is no leader, a transfer is in progress, or too much is uncommitted.
             ConfChangeError: A type of change that does not exist.
         """
         kind, data = encode_change(change)
@@ -330,7 +330,7 @@ class RawNode:
         return ready
 
     def _hold_back(self, snapshot: Snapshot | None, committed: Sequence[Entry]) -> None:
-        """Queue the responses that require persistence, keeping self-addressed ones for `advance`."""
+        """Queue the responses to send once a Ready is persisted; keep self-addressed ones for `advance`."""
         raft, unstable = self._raft, self._raft.log.unstable
         for message in raft.after_append:
             (self._acknowledgements if message.to == raft.id else raft.messages).append(message)
@@ -366,7 +366,7 @@ class RawNode:
 
     def advance(self) -> None:
         """
-        Acknowledge the last Ready: saved, and its committed entries applied or about to be, in order.
+        Report that the last Ready is persisted, and its committed entries applied or queued in order.
 
         Raises:
             InvariantError: Writes are asynchronous, or no Ready is outstanding.

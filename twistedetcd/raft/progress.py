@@ -52,7 +52,7 @@ class Inflights:
         self._bytes += size
 
     def free_through(self, index: int) -> None:
-        """Forget every append that ends at or below ``index``."""
+        """Remove the acknowledged appends, which end at or below ``index``, from the in-flight window."""
         sent = self._sent
         while sent and sent[0][0] <= index:
             self._bytes -= sent.popleft()[1]
@@ -115,7 +115,7 @@ class Progress:
         self.sent_commit = index
 
     def sent_entries(self, count: int, size: int) -> None:
-        """Account for an append of ``count`` entries with ``size`` payload bytes."""
+        """Update flow control after sending the follower ``count`` entries with ``size`` payload bytes."""
         if self.state is ProgressState.REPLICATE:
             if count:
                 self.next += count

@@ -18,7 +18,7 @@ _BYTES = 8
 
 
 class PendingRead(NamedTuple):
-    """One read: its request, and the commit index when it arrived."""
+    """A ReadIndex request that awaits quorum confirmation, with the commit index at its arrival."""
 
     request: Message
     index: int  # type: ignore[assignment]  # hides tuple.index, which is unused
@@ -40,7 +40,11 @@ class ReadOnly:
         return len(self._waiting)
 
     def add(self, member: int, index: int, request: Message) -> bytes:
-        """Queue a read, already confirmed by the leader ``member``; return the next heartbeat's context."""
+        """
+        Queue a ReadIndex request, and return the heartbeat context that asks followers to confirm it.
+
+        ``member`` is the leader's own ID, which counts as the first confirmation.
+        """
         self._waiting.append(PendingRead(request, index))
         self._registered += 1
         self._acknowledged[member] = self._registered
@@ -55,10 +59,14 @@ class ReadOnly:
         return self._acknowledged
 
     def release(self, count: int) -> list[PendingRead]:
-        """Remove and return the pending reads among the first ``count`` of this term."""
+        """
+        Dequeue and return the ReadIndex requests that a quorum has confirmed.
+
+        ``count`` is the total confirmed in this term, including requests that were already dequeued.
+        """
         answered = self._registered - len(self._waiting)
         return [self._waiting.popleft() for _ in range(min(count, self._registered) - answered)]
 
     def last_context(self) -> bytes:
-        """Return the context of the next heartbeat; empty when no read waits."""
+        """Return the heartbeat context that covers all pending ReadIndex requests; empty if none."""
         return self._registered.to_bytes(_BYTES, "little") if self._waiting else b""

@@ -1,7 +1,7 @@
 """
-Handles messages: one table of handlers by role and type, and the rules about terms that come before it.
+Dispatches Raft messages: checks each message's term, then selects a handler by role and message type.
 
-A role ignores the types that it has no row for.
+A role ignores the message types for which it has no handler.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ Reaction: TypeAlias = Callable[[Raft, Message], None]
 
 
 def ignore(raft: Raft, message: Message) -> None:
-    """Ignore the message."""
+    """Do nothing; this is the handler for Raft message types that the current role ignores."""
 
 
 IN_ANY_ROLE: Mapping[MessageType, Reaction] = {
@@ -74,11 +74,11 @@ _REQUESTS = frozenset({MessageType.VOTE, MessageType.PRE_VOTE})
 
 def step(raft: Raft, message: Message) -> None:
     """
-    Handle one message.
+    Check a Raft message's term, then pass the message to the handler for this member's role.
 
     Raises:
-        ProposalDroppedError: It was a proposal, and this member cannot append or forward it.
-        ConfChangeError: A change of membership that cannot be read, or a snapshot with an impossible one.
+        ProposalDroppedError: The message is a proposal that this member cannot append or forward.
+        ConfChangeError: A membership change is malformed, or a snapshot's configuration is invalid.
     """
     if message.term and message.term != raft.term:
         news = _from_later_term if message.term > raft.term else _from_earlier_term

@@ -45,8 +45,8 @@ def encoded_size(entries: Sequence[Entry]) -> int:
     Return the total protobuf-encoded size of the entries, in bytes.
 
     Args:
-        entries: Contiguous by index, terms not decreasing: so if the first and the last have numbers of one
-            width, all have.
+        entries: Must have contiguous indexes and non-decreasing terms, so that equal varint widths in the
+            first and last entry also hold for all entries between them.
     """
     if len(entries) < 2:
         return sum(map(entry_size, entries))

@@ -120,7 +120,7 @@ class Raft:
         return self.log.term_or_zero(self.log.committed) == self.term
 
     def send(self, message: Message) -> None:
-        """Queue a message for the next Ready, with the sender and the term it needs."""
+        """Queue an outgoing message for the next Ready, filling in its sender and, if required, its term."""
         if message.type in _VOTES:
             if not message.term:
                 raise InvariantError(f"{message.type.name} needs the term of its campaign")
@@ -137,11 +137,11 @@ class Raft:
             self.messages.append(message)
 
     def acknowledge(self, to: int, index: int) -> None:
-        """Queue, as `send` would, an acknowledgement that this log matches the leader's up to ``index``."""
+        """Queue a MsgAppResp that acknowledges the log up to ``index``, to be sent once it is persisted."""
         self.after_append.append(Message(MessageType.APP_RESP, to, self.id, self.term, 0, index))
 
     def become_follower(self, term: int, lead: int) -> None:
-        """Follow ``lead`` in ``term``; `NOBODY` when the leader is not known yet."""
+        """Become a follower of ``lead`` in ``term``; ``lead`` is `NOBODY` if the leader is unknown."""
         self.reset(term)
         self.lead, self.role = lead, Role.FOLLOWER
         self._trace_role("follower")
@@ -175,7 +175,7 @@ class Raft:
         self.pending_conf_index = self.log.last_index()
 
     def trace_leader(self) -> None:
-        """Trace the new leader, once its first entry is appended."""
+        """Log that this member became leader; called after it has appended the term's first entry."""
         self._trace_role("leader")
 
     def reset(self, term: int) -> None:

@@ -52,7 +52,7 @@ class Storage(Protocol):
         """Return the first index that `entries` can serve; one past `last_index` when it holds none."""
 
     def last_index(self) -> int:
-        """Return the last index, that of the snapshot when no entry follows it."""
+        """Return the index of the last log entry, or the snapshot's index if the log has no entries."""
 
     def snapshot(self) -> Snapshot:
         """
@@ -137,7 +137,7 @@ class MemoryStorage:
         Drop the entries up to and including ``index``; its term stays known.
 
         Raises:
-            LogCompactedError: It is gone already.
+            LogCompactedError: ``index`` was already compacted.
         """
         if index <= self._compacted:
             raise LogCompactedError

@@ -20,8 +20,8 @@ def saved_response(raft: Raft, snapshot: Snapshot | None) -> Message | None:
     """
     Build the MsgStorageAppendResp for a Ready, or return ``None`` if nothing is unstable.
 
-    It names the end of the whole log, not of this save: if it is ignored because the term has changed, the
-    acknowledgement of the next save still covers these entries.
+    The response carries the last index of the whole log, not of this write. If Raft ignores one response
+    because the term has changed, the next response therefore still covers these entries.
     """
     unstable = raft.log.unstable
     if not unstable.entries and snapshot is None:

@@ -47,7 +47,7 @@ class Tracker:
         return joint_vote(self.configuration.voters, self.configuration.voters_outgoing, votes)
 
     def quorum_active(self) -> bool:
-        """Return whether a quorum was heard from since the last check."""
+        """Return whether the leader has heard from a quorum of voters since the last CheckQuorum round."""
         active = {
             member: progress.recent_active
             for member, progress in self.members.items()

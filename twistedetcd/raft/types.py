@@ -60,7 +60,7 @@ class ConfState(NamedTuple):
 
 
 class Snapshot(NamedTuple):
-    """State up to and including ``index``, which stands in for the log before it."""
+    """A Raft snapshot: the applied state through ``index``, which replaces the log entries up to there."""
 
     index: int = 0  # type: ignore[assignment]  # hides tuple.index, which is unused
     term: int = 0

@@ -98,7 +98,7 @@ def _buckets(backend: IBackend) -> list[bytes]:
 
 
 def _some_keys(backend: IBackend, bucket: bytes, operations_max: int, bytes_max: int) -> list[bytes]:
-    """Return one batch of a bucket's first keys, skipping the installation marker."""
+    """Return a bucket's first keys within the limits, except the key that marks a snapshot installation."""
     keys: list[bytes] = []
     size = 0
     view = backend.read()

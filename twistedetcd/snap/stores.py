@@ -23,7 +23,11 @@ _ALL = 1 << 64  # an index above all others
 
 
 def required_by_etcd(view: IReadTransaction) -> dict[bytes, dict[bytes, bytes]]:
-    """Return what a snapshot must add to a store: etcd takes a missing auth revision for 0 instead of 1."""
+    """
+    Return the extra records that Go etcd needs in a database snapshot of ``view``.
+
+    If no auth revision is stored, revision 1 is added, because etcd would read a missing one as 0.
+    """
     return {} if view.get(AUTH, AUTH_REVISION) else {AUTH: {AUTH_REVISION: FIRST_AUTH_REVISION}}
 
 
@@ -88,7 +92,7 @@ class Images:
             file.close()
 
     def installed(self, backend: IBackend, index: int) -> None:
-        """Delete snapshots older than the installed one, and that one too if the backend is durable."""
+        """Delete received snapshot files below ``index``, or through ``index`` if the backend is durable."""
         self._files.purge(index + 1 if backend.durable else index)
 
     def too_late(self, index: int) -> None:

@@ -149,13 +149,13 @@ class ApplierKit(_Case):
                 self.assertEqual(results[0], results[1])
 
     def test_what_members_need(self) -> None:
-        """Requests that members need in order to operate must reach the store unchanged."""
+        """The applier must pass cluster-internal requests (``MEMBERS_OWN``) to the store unchanged."""
         own = [request for request in requests_of_all_kinds() if request.kind in MEMBERS_OWN]
         _, seen = self.put_through(own)
         self.assertEqual(own, [request for request, _ in seen])
 
     def test_returns_a_response(self) -> None:
-        """A request that is not refused must return an encoded response, or work that produces one."""
+        """For an accepted request, the applier must return an encoded response or a generator for one."""
         for result in self.put_through(self.requests())[0]:
             self.assertIsInstance(result, (bytes, tuple, Iterator))
 

@@ -91,7 +91,7 @@ class BackendKit(_Case):
         self.backend = self.open()
 
     def write(self, **keys: str | None) -> None:
-        """Write to `BUCKET`; ``None`` deletes."""
+        """Write the keyword arguments as keys and values to the test bucket; ``None`` deletes a key."""
         self.backend.write(
             {BUCKET: {key.encode(): None if value is None else value.encode() for key, value in keys.items()}}
         )
@@ -414,7 +414,7 @@ class BackendKit(_Case):
     # Sizes.
 
     def test_sizes(self) -> None:
-        """Both sizes grow with writes; the size in use never exceeds the total, and falls with deletes."""
+        """``size_in_use_bytes`` grows with writes, falls with deletes, and never exceeds ``size_bytes``."""
         empty = self.backend.size_in_use_bytes()
         self.assertLessEqual(empty, self.backend.size_bytes())
         names = [b"%04d" % number for number in range(500)]

@@ -138,7 +138,7 @@ class ChannelKit(_Case):
         return Method(stream=stream) if streaming else Method(unary=unary)
 
     def until(self, so: Callable[[], object], what: str) -> None:
-        """Advance time until ``so()`` is true; on timeout, fail the test and name ``what``."""
+        """Advance time until the predicate ``so`` is true, or fail with a timeout that mentions ``what``."""
         passed = 0.0
         while not so():
             if passed > PATIENCE_SECONDS:

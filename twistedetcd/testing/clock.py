@@ -166,7 +166,7 @@ class MachineClock(Timers):
         self._world.push(self._armed)
 
     def _run(self, due: float) -> None:
-        """Run the due calls, including those scheduled for ``due`` even if the wakeup was rounded down."""
+        """Run the scheduled calls that are due, even if rounding left the clock just short of ``due``."""
         self._armed = None
         self._running = True
         try:

@@ -123,7 +123,7 @@ def _unusual(random: Random, data: bytes, descriptor: Any, probability: float) -
 
 
 def _foreign(random: Random, number: int, excluded_type: int | None) -> bytes:
-    """Return a field of any wire type but ``excluded_type``."""
+    """Encode a protobuf field with this number and a random wire type other than ``excluded_type``."""
     bodies = {_VARINT: b"\x01", _FIXED64: bytes(8), _DELIMITED: b"\x01x", _FIXED32: bytes(4)}
     wire_type = random.choice([one for one in bodies if one != excluded_type])
     return varint(number << 3 | wire_type) + bodies[wire_type]

@@ -62,7 +62,7 @@ class FilesKit(_Case):
         return file
 
     def test_contracts(self) -> None:
-        """Both interfaces must be provided; a file's ``name`` is the path that it was opened with."""
+        """The file system must provide ``IFiles``, and an open file ``IFile`` with its path as ``name``."""
         verifyObject(IFiles, self.files)
         file = self.opened("file", create=True)
         verifyObject(IFile, file)

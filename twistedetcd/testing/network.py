@@ -93,7 +93,7 @@ class Hold:
         self.held.clear()
 
     def end(self) -> None:
-        """Remove this hold and forward its packets."""
+        """Stop holding back matching packets, and forward those held so far."""
         self._network.holds.remove(self)
         self.release()
 

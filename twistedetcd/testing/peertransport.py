@@ -126,17 +126,17 @@ class PeerTransportKit(_Case):
         return results[0]
 
     def append(self, number: int, size: int = 100) -> Message:
-        """Return an append message from the first member to the second, identified by ``number``."""
+        """Return a test MsgApp from member ``ONE`` to ``TWO``, whose entries start at index ``number``."""
         entries = (Entry(3, number, bytes(size)), Entry(3, number + 1, b"x", 1))
         return Message(MessageType.APP, TWO, ONE, 3, 2, number - 1, entries, number)
 
     def snapshot(self) -> Message:
-        """Return a Raft snapshot message from the first member to the second."""
+        """Return a test Raft snapshot message from member ``ONE`` to member ``TWO``."""
         snapshot = Snapshot(7, 3, ConfState(voters=(ONE, TWO)))
         return Message(MessageType.SNAP, TWO, ONE, 3, snapshot=snapshot)
 
     def send_snapshot(self, pieces: Sequence[bytes], half_way: Callable[[], object] = int) -> GivenImage:
-        """Start sending a snapshot from the first member to the second."""
+        """Start sending a database snapshot from transport ``one`` to transport ``two``."""
         image = GivenImage(pieces, half_way)
         self.one.send_snapshot(self.snapshot(), image)
         return image

@@ -10,7 +10,7 @@ _ROLES = (Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE, Role.LEADER)
 
 
 def table() -> str:
-    """Return the table in Markdown, with one row for each message type that some role handles."""
+    """Return a Markdown table of Raft message handlers, with a row per message type and a column per role."""
     heads = ["Message", *(role.name.replace("_", "-").capitalize() for role in _ROLES)]
     rows = [heads, ["---"] * len(heads)]
     for kind in MessageType:
@@ -21,7 +21,7 @@ def table() -> str:
 
 
 def unheard() -> list[str]:
-    """Return the types that no role handles: those for the driver's storage threads."""
+    """Return the names of the Raft message types that no role handles; they go to the storage threads."""
     return [
         message_name(kind)
         for kind in MessageType

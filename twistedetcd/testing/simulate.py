@@ -109,7 +109,7 @@ def describe(outcome: Outcome, lines: int = 0) -> str:
 
 
 def _collect_seldom() -> None:
-    """Make garbage collection rare, in a process that runs seeds and nothing else."""
+    """Make garbage collection rare, to speed up a worker process that only runs simulations."""
     gc.freeze()
     gc.set_threshold(COLLECT_AFTER, 50, 50)
 
@@ -121,7 +121,7 @@ def _one(arguments: tuple[int, float, int, tuple[str, ...]]) -> tuple[str, bool,
 
 
 def run_all(options: argparse.Namespace) -> int:
-    """Run many seeds, and print a line for each; return the exit status."""
+    """Run one simulation per seed and print each result; return exit status 1 if any failed, else 0."""
     started, failed, total = time.monotonic(), 0, Counter[str]()
     work = [(seed, options.seconds, options.members, options.nemesis) for seed in options.seeds]
     with ProcessPoolExecutor(options.jobs, initializer=_collect_seldom) as pool:

@@ -83,7 +83,7 @@ class SnapshotterKit(_Case):
         self.assertEqual([snapshot], list(self.open_again(self.snapshotter).load()))
 
     def test_replaced(self) -> None:
-        """A snapshot replaces the one of the same index and term."""
+        """Saving a snapshot replaces any stored snapshot with the same index and term."""
         self.saved((10, 1))
         again = Snapshot(10, 1, ConfState((9,)), b"x" * 3000)
         self.snapshotter.save(again)
@@ -98,7 +98,7 @@ class SnapshotterKit(_Case):
         self.assertEqual(saved[3:], list(self.snapshotter.load()))
 
     def test_purge_counts_what_the_log_knows(self) -> None:
-        """Snapshots above the given index must not count towards ``keep``, and must not be removed."""
+        """``purge`` must not remove snapshots above its ``index``, or count them towards ``keep``."""
         saved = self.saved((10, 1), (20, 1), (30, 2))
         self.assertEqual(1, self.snapshotter.purge(1, 20))
         self.assertEqual([saved[2], saved[1]], list(self.snapshotter.load()))

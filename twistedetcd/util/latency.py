@@ -19,7 +19,7 @@ class Latency:
     Args:
         limit_seconds: The average latency above which the operation counts as slow.
         pause_seconds: How long the operation then counts as slow.
-        slow_until: The initial value of the attribute.
+        slow_until: The time until which the operation initially counts as slow.
 
     Attributes:
         slow_until: When the operation may run in the reactor thread again.

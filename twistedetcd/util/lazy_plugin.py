@@ -9,7 +9,7 @@ from zope.interface import directlyProvides
 
 
 class LazyPlugin:
-    """Stands in for an instance of the class at ``path``, and forwards its public attributes."""
+    """A plugin proxy that imports and instantiates the class at ``path`` on first public attribute access."""
 
     def __init__(self, interface: Any, path: str) -> None:
         directlyProvides(self, IPlugin, interface)
@@ -17,7 +17,7 @@ class LazyPlugin:
 
     @cached_property
     def plugin(self) -> Any:
-        """The real plugin."""
+        """The wrapped plugin instance, imported and created on first access."""
         return resolve_name(self._path)()
 
     def __getattr__(self, name: str) -> Any:

@@ -121,7 +121,7 @@ class MonotonicTimers(Timers):
         self._sleep(now)
 
     def _sleep(self, now: float) -> None:
-        """Discard past wake-ups and schedule one for the next pending call."""
+        """Discard expired reactor timers, and make sure that one is set for the next pending call."""
         wakes = self._wakes
         while wakes and (wakes[-1][0] <= now or not wakes[-1][1].active()):
             _, wake = wakes.pop()
@@ -139,7 +139,7 @@ class MonotonicTimers(Timers):
                 self._reactor.callFromThread(self.run)
 
     def settle(self) -> None:
-        """Cancel all wake-ups of the reactor but the one for the next call."""
+        """Cancel all underlying reactor timers, then set one for the next pending call, if any."""
         for _, wake in self._wakes:
             if wake.active():
                 wake.cancel()

@@ -5,7 +5,11 @@ from typing import Any
 
 
 def is_drained(transport: Any) -> bool:
-    """Return whether a socket's send buffer is known to be empty; if not, use ``transport.write``."""
+    """
+    Return whether a Twisted transport's write buffer is known to be empty.
+
+    Only then may the caller write directly to the socket instead of calling ``transport.write``.
+    """
     try:
         # Direct writes also rely on producerPaused, which is in no interface.
         return not (transport.dataBuffer or transport._tempDataBuffer) and hasattr(
@@ -21,5 +25,5 @@ def exit_signal(reactor: object) -> int | None:
 
 
 def asyncio_loop(reactor: object) -> AbstractEventLoop | None:
-    """Return the reactor's asyncio event loop, if known; otherwise use ``reactor.callLater``."""
+    """Return the reactor's asyncio event loop, or ``None`` if it has none or does not expose it."""
     return getattr(reactor, "_asyncioEventloop", None)

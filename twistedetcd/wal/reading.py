@@ -26,7 +26,7 @@ class WALReader:
     """Rebuilds raft state from the records of consecutive WAL segments."""
 
     def __init__(self, snapshot_index: int, snapshot_term: int) -> None:
-        """Entries up to ``snapshot_index`` are skipped; a record of that snapshot must be found."""
+        """Prepare to replay the entries after a Raft snapshot, which the WAL must have a record of."""
         self._snapshot_index = snapshot_index
         self._snapshot_term = snapshot_term
         self._snapshot_seen = False

@@ -231,7 +231,7 @@ class RecordScanner:
         return length
 
     def _end_stale(self, reason: str) -> None:
-        """Handle an implausible length field: a torn tail, unless a record is recognizable from here on."""
+        """Treat an invalid length field as a torn write, or raise a corruption error if a record follows."""
         if self._has_header() or self._record_follows():
             raise self.corrupt(reason)
         self._end_torn(reason)

@@ -106,7 +106,7 @@ def lock_segment(file: IFile) -> None:
 
 
 def write_zeros(file: IFile, start: int, end: int, stopped: Callable[[], bool] = lambda: False) -> None:
-    """Write zeros from ``start`` up to ``end``, a piece at a time, unless stopped; does not sync."""
+    """Zero-fill [``start``, ``end``) of a file, without fsync; end early if ``stopped()`` is true."""
     while start < end and not stopped():
         piece = _ZEROS[: end - start]
         file.write(start, piece)

@@ -126,7 +126,7 @@ class Packing:
 
 class _Level:
     """
-    The branch being filled at one tree level.  It is emitted once there are enough children for another.
+    The branch page being filled at one B+ tree level, emitted once enough children overflow it.
 
     ``_full`` is the number of children that fit, or 0 if unknown.  With keys of up to 500 bytes, seven fit.
     """
@@ -151,7 +151,7 @@ class _Level:
         return done
 
     def rest(self) -> list[list[tuple[bytes, int]]]:
-        """Return the remaining children, split into one or two final branches."""
+        """Return the children of this B+ tree level's last one or two branch pages, as one list per page."""
         if not self._full:
             return [self.children]
         return [self.children[:-CHILDREN_MIN], self.children[-CHILDREN_MIN:]]

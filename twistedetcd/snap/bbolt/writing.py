@@ -74,7 +74,7 @@ def measure(view: IReadTransaction, changes: Batch | None = None) -> Work[Image]
 
 
 def _pages(view: IReadTransaction, changes: Batch, packing: Packing) -> Iterator[Page]:
-    """Yield all pages except the meta pages, ending with the root."""
+    """Yield the bbolt pages of a database snapshot, except the meta pages; the root page comes last."""
     buckets: list[Pair] = []
     for name in sorted({*IMAGE_BUCKETS, *view.buckets(), *changes}):
         pairs = _changed(view.range(name, b"", None), changes.get(name, {}))

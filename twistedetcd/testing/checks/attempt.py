@@ -188,7 +188,7 @@ class Attempt:
     # Transactions.
 
     def _branches(self, request: TxnRequest) -> _Taken:
-        """Choose all branches, including nested ones, from the state before the first operation."""
+        """Choose a transaction's branches, including nested ones, from the state before it runs."""
         state = self._state
         succeeded = all(
             holds(compare, state.scan(compare.key, compare.range_end, state.revision))

@@ -33,7 +33,7 @@ def check_durability(operations: Sequence[Operation], members: Mapping[str, Witn
 
 
 def _holds(change: Change, write: Operation) -> bool:
-    """Return whether a change has the write's acknowledged puts, in order, and its number of deletes."""
+    """Return whether a revision has the puts (in order) and delete count that a write's response reports."""
     puts, deleted = effects(write)
     had = [(event.kv.key, event.kv.value) for event in change.events if event.type == Event.PUT]
     return (len(had), len(change.events)) == (len(puts), len(puts) + deleted) and all(

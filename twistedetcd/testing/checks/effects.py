@@ -59,7 +59,7 @@ def _txn_changed(answer: TxnResponse) -> bool:
 
 
 def changed(operation: Operation) -> bool:
-    """Return whether the response shows that the operation created the revision in its header."""
+    """Return whether an operation's response shows that it modified a key, creating a new revision."""
     match operation.outcome:
         case PutResponse():
             return True
@@ -107,7 +107,7 @@ def _parts(request: Message, answer: object) -> Iterator[tuple[Message, Message]
 
 def unplaced_writes(operation: Operation) -> list[Message]:
     """
-    Return the writes with which an operation may have created a revision that its response does not claim.
+    Return the writes that an operation may have made without its response reporting their revision.
 
     This covers writes of unknown outcome, and Lock, Unlock and LeaseRevoke requests.
     """

@@ -1,4 +1,4 @@
-"""Matching of revisions that no response claims to the requests that may have created them."""
+"""Attribution of committed revisions to requests, such as timed-out writes, whose revision is unknown."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from twistedetcd.testing.checks.ranges import inside
 
 class Candidate(NamedTuple):
     """
-    A write that may have been applied at a revision that its response does not claim.
+    A write, such as one that timed out, that may have been applied at an unreported revision.
 
     Attributes:
         operation: The operation.
@@ -35,7 +35,7 @@ class Candidate(NamedTuple):
 
 
 class Candidates:
-    """An index of candidate writes by the keys that they may modify."""
+    """An index of the writes whose revision is unknown, by the keys that they may modify."""
 
     def __init__(self, operations: Sequence[Operation], known: Callable[[float], int]) -> None:
         """
@@ -60,7 +60,7 @@ class Candidates:
                         self._by_key.setdefault((reach.key, reach.value), []).append(candidate)
 
     def _near(self, model: Model, event: Event) -> Iterator[Candidate]:
-        """Yield the candidates that could have produced ``event`` as their first event."""
+        """Yield the writes of unknown revision that could have produced ``event`` as their first event."""
         key = event.kv.key
         if event.type == Event.PUT:
             yield from self._by_key.get((key, event.kv.value), ())
@@ -72,7 +72,7 @@ class Candidates:
                     yield candidate
 
     def of(self, model: Model, change: Change) -> list[Candidate]:
-        """Return the candidates that could have produced ``change``, given the model just before it."""
+        """Return the writes of unknown revision that would produce ``change`` if applied to ``model``."""
         found: dict[int, Candidate] = {}
         for candidate in self._near(model, change.events[0]):
             possible = candidate.after < change.revision and candidate.revision in (0, change.revision)
@@ -93,7 +93,7 @@ def _does(model: Model, request: Message, change: Change) -> bool:
 
 def assign(options: dict[int, list[Candidate]]) -> dict[int, Candidate]:
     """
-    Match as many revisions as possible to distinct candidates, using Kuhn's augmenting paths.
+    Match as many revisions as possible to distinct candidate writes, using Kuhn's augmenting paths.
 
     Args:
         options: The candidates for each revision.

@@ -179,7 +179,7 @@ class Witness:
         return self.base_revision + len(self.changes)
 
     def change(self, revision: int) -> Change | None:
-        """Return the change at a revision, or ``None`` if the witness does not cover it."""
+        """Return the events committed at a revision, or ``None`` if that revision was not recorded."""
         if self.base_revision < revision <= self.revision:
             return self.changes[revision - self.base_revision - 1]
         return None

@@ -85,7 +85,7 @@ def check_leases(
     Args:
         operations: All recorded operations.
         witness: The changes that were committed.
-        timeline: The timeline built from the same operations.
+        timeline: Bounds on each revision's commit time, derived from ``operations``.
         ended: The IDs of expired leases, by the revision of the expiry.
         terms: Timing tolerances for lease expiry.
     """

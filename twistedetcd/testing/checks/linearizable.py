@@ -43,7 +43,7 @@ def check_order(operations: Sequence[Operation], witness: Witness | None, timeli
     Args:
         operations: All recorded operations.
         witness: The changes that were committed, if they are known.
-        timeline: The timeline built from the same operations.
+        timeline: Bounds on each revision's commit time, derived from ``operations``.
     """
     witness = witness or Witness(
         [], base_revision=max((operation.revision for operation in operations), default=1)
@@ -52,7 +52,7 @@ def check_order(operations: Sequence[Operation], witness: Witness | None, timeli
 
 
 class _Replay:
-    """A replay of the witness through the model, checking each response at its revision."""
+    """Replays the committed changes on a reference store, checking each client response at its revision."""
 
     def __init__(self, operations: Sequence[Operation], witness: Witness, timeline: Timeline) -> None:
         self._operations, self._witness, self._timeline = operations, witness, timeline
@@ -138,7 +138,12 @@ class _Replay:
         self._model.commit(change.events)
 
     def _unclaimed(self, change: Change) -> float:
-        """Record the candidates for an unclaimed revision; return their earliest call time, or ``-inf``."""
+        """
+        Record which writes could have created a revision that no client response reported.
+
+        Return the earliest call time among those writes, or ``-inf`` if there are none or a lease expiry
+        could also explain the revision.
+        """
         candidates = self._candidates.of(self._model, change)
         lease = ended_lease(self._model, change.events)
         if not lease:

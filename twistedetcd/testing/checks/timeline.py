@@ -69,6 +69,10 @@ class Timeline:
         return self._observed.reached(revision)
 
     def there_after(self, revision: int) -> float:
-        """Return a revision's earliest possible commit time: the last linearizable call that missed it."""
+        """
+        Return a revision's earliest possible commit time.
+
+        This is the start of the last linearizable call that still saw an older revision.
+        """
         place = bisect_left(self._missed_revisions, revision)
         return self._missed_until[place - 1] if place else -inf

@@ -17,7 +17,7 @@ def check_records(operations: Sequence[Operation]) -> Iterator[Violation]:
     Check that reads agree with each other and are not older than acknowledged writes.
 
     Args:
-        operations: The operations whose revisions the witness does not cover.
+        operations: The operations at revisions for which the committed changes are unknown.
     """
     yield from _same_records(operations)
     written: dict[bytes, list[int]] = {}

@@ -30,7 +30,7 @@ class Wanted(NamedTuple):
 
 
 def wanted_events(witness: Witness) -> list[Wanted]:
-    """Return the expected watch events for every change in the witness."""
+    """Return the events that a watch on all keys must receive for the committed changes in ``witness``."""
     live = {item.key: item for item in witness.base}
     result = []
     for change in witness.changes:

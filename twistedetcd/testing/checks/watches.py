@@ -1,8 +1,8 @@
 """
 Checks etcd's watch guarantees: ordered, unique, reliable, atomic, resumable, bookmarkable.
 
-Each watch is compared event by event with the witness, and a resumed watch must start where its predecessor
-ended.
+Each watch is compared event by event with the committed changes, and a resumed watch must start where its
+predecessor ended.
 """
 
 from __future__ import annotations
@@ -110,7 +110,11 @@ class _WatchChecker:
         return self._wanted[place] if place < len(self._wanted) else None
 
     def _place_of(self, event: Event | None) -> int:
-        """Return the next expected event's position, skipping compacted events other than ``event``."""
+        """
+        Return the index of the next event that the watch must receive, in the list of expected events.
+
+        Events that compaction may have dropped are skipped, unless they equal the received ``event``.
+        """
         place = self._at
         while place < len(self._wanted):
             wanted = self._wanted[place]

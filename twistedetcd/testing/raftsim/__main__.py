@@ -42,7 +42,7 @@ def _range(text: str) -> range:
 
 
 def replay(seed: int, steps: int, *, everything: bool) -> int:
-    """Run one seed, and print its transcript; return the exit status."""
+    """Run the Raft simulation for one seed, print its event log, and return the exit status."""
     outcome = run(seed, steps, transcript=True)
     print(outcome.describe(sys.maxsize) if everything else outcome.describe())
     return int(outcome.broken is not None)

@@ -1,4 +1,4 @@
-"""A simulated state machine that tracks its applied index and checks entries against the history."""
+"""A simulated state machine that checks each entry it applies against the cluster's committed log."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Application:
         return True
 
     def end(self, index: int) -> None:
-        """Note that everything up to ``index`` is applied."""
+        """Advance the state machine's applied index to ``index``."""
         self.applied, self._applied_max = index, max(self._applied_max, index)
 
     def configured(self, index: int, configuration: ConfState) -> None:

@@ -113,7 +113,7 @@ class Cluster:
             self.world.network.lose(message)
 
     def quiet_round(self) -> None:
-        """Tick all members, deliver all messages in order, and do all the work that follows."""
+        """Run a fault-free round: tick all members, deliver messages in order, and process every Ready."""
         for member in self.up():
             member.stalled = member.deaf = False
             member.tick()
@@ -121,7 +121,7 @@ class Cluster:
         self.deliver_quietly()
 
     def deliver_quietly(self) -> None:
-        """Deliver all messages in order, and do all the work that follows."""
+        """Deliver all in-flight Raft messages in order, and process every resulting Ready."""
         for _ in range(_DELIVERIES_MAX):
             if not len(self.world.network):
                 break

@@ -98,7 +98,7 @@ class Disk:
         return self.view
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether the entry, or a snapshot that covers it, is durable."""
+        """Return whether the log entry with this index and term, or a snapshot covering it, is durable."""
         try:
             return self.durable.term(index) == term
         except LogCompactedError:

@@ -72,7 +72,7 @@ class History:
     # The log.
 
     def appended(self, entry: Entry, previous_term: int) -> None:
-        """Check log matching for an entry appended after an entry of ``previous_term``."""
+        """Check Raft's Log Matching property for an entry appended after one of ``previous_term``."""
         known = self._entries.setdefault((entry.index, entry.term), (previous_term, entry))
         kept = known[1] is entry or known == (previous_term, entry)
         if not kept:  # A member whose log begins here does not know the term before its snapshot's.
@@ -117,7 +117,7 @@ class History:
         return self._ledger[index] if index < len(self._ledger) else None
 
     def applies(self, member: int, entry: Entry) -> None:
-        """Check that the entry a member applies is the committed one."""
+        """Check that an entry applied by a member equals the entry committed at that index."""
         known = self.committed_at(entry.index)
         text = "member {} applied {}, but the committed entry is {}"
         require(known is entry or known == entry, Rule.STATE_MACHINE_SAFETY, text, member, entry, known)

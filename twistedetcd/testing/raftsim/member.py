@@ -197,7 +197,7 @@ class Member(ABC):
             self.work()
 
     def sync(self) -> None:
-        """Make everything written durable."""
+        """Fsync the member's simulated disk, then check the invariants of its durable state."""
         before = self.disk.state.term
         self.disk.sync()
         self._check_durable(before)
@@ -210,7 +210,7 @@ class Member(ABC):
             self._world.history.votes(self.id, term, vote)
 
     def take_ready(self) -> Ready:
-        """Take the next Ready from raft, and check it."""
+        """Return the Raft node's next Ready, after checking it against the simulator's invariants."""
         assert self.node is not None and self._watch is not None
         ready = self.node.ready()
         if self._world.transcript is not None:

@@ -9,7 +9,8 @@ class Rule(Enum):
     """
     An invariant checked after every call into a member; each value states it in words.
 
-    The first ten apply to the whole cluster across restarts, and the next group to one member at a time.
+    ``ELECTION_SAFETY`` to ``CONFIGURATION_OVERLAP`` apply to the whole cluster across restarts;
+    ``DURABLE_TERM`` to ``OWN_VOTE`` apply to one member at a time.
     """
 
     ELECTION_SAFETY = "a term has one leader at most"
@@ -57,7 +58,7 @@ class BrokenRuleError(AssertionError):
 
 def require(kept: bool, rule: Rule, text: str, *fields: object) -> None:
     """
-    Raise a `BrokenRuleError` unless ``kept``.
+    Raise `BrokenRuleError` if a Raft invariant does not hold.
 
     Args:
         kept: Whether the invariant holds.

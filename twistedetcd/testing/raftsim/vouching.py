@@ -61,7 +61,9 @@ def _check_snapshot(raft: Raft, message: Message, history: History) -> None:
 
 def check_leaving(message: Message, member: int, disk: Disk, history: History) -> None:
     """
-    Check that the state a response acknowledges is durable, unless a later term already is.
+    Check that the vote or entries that an outgoing Raft response acknowledges are already on disk.
+
+    The check also passes if the sender has since persisted a later term.
 
     Args:
         message: The message being sent.

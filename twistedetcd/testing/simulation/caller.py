@@ -67,7 +67,7 @@ class Caller:
 
     def ask(self, machine: Machine, request: Message, timeout_seconds: float = 5.0) -> Deferred[Outcome]:
         """
-        Make a call and record it, unless it certainly did not reach a member.
+        Send an RPC and record it for the consistency checks, unless it certainly reached no member.
 
         Args:
             machine: The machine whose member is asked.

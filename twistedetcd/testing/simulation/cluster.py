@@ -51,7 +51,7 @@ class Cluster:
         return f"m{self._named}", f"http://10.0.0.{self._named}:2380"
 
     def add(self, config: Config, number: int) -> None:
-        """Add a machine for a new member; it starts as soon as the others know it."""
+        """Add a machine for a new member, which starts once a running member has it in its member list."""
         machine = self._machine(config, number)
         self.world.note(machine.name, f"is a new machine, for member {number:x}")
         self.machines.append(machine)
@@ -86,7 +86,7 @@ class Cluster:
         raise MemberError("cannot fetch the member list from any peer")
 
     def start(self) -> None:
-        """Start all members, and start each again whenever it is down and not held."""
+        """Start all members, and periodically restart any that is down unless its machine is ``held``."""
         for machine in self.machines:
             if machine.life is None and not machine.held:
                 machine.start()

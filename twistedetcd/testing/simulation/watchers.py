@@ -31,7 +31,7 @@ AGAIN_SECONDS = 0.3
 
 class Watcher:
     """
-    A client that watches, on one stream at a time.
+    A simulated client that watches keys, with one Watch stream open at a time.
 
     Args:
         caller: Sends and records the requests.

@@ -43,7 +43,7 @@ class Quorums:
 
 
 def _halves(directive: Directive) -> tuple[list[int], list[int] | None, list[str]]:
-    """Return a directive's voters, its second voter set (``None`` unless joint) and its values."""
+    """Parse a quorum test command into voters, joint voters (or ``None``), and their indexes or votes."""
     first: list[int] = []
     second: list[int] | None = None
     values: list[str] = []
@@ -60,7 +60,7 @@ def _halves(directive: Directive) -> tuple[list[int], list[int] | None, list[str
 
 
 def _assigned(ids: Sequence[int], values: Sequence[_T | None]) -> dict[int, _T]:
-    """Map voter IDs to values in order of first appearance, omitting ``None`` values."""
+    """Pair each distinct voter ID, in order, with its index or vote; omit voters whose value is ``None``."""
     distinct = list(dict.fromkeys(ids))
     if len(distinct) != len(values):
         raise CommandError(f"error: mismatched input for voters {distinct}: {len(values)} values")
@@ -83,7 +83,7 @@ def _committed(directive: Directive) -> str:
 
 
 def _checked(voters: Sequence[int], known: Mapping[int, int], index: int) -> list[str]:
-    """Cross-check the commit index by other methods; return a line for each that disagrees."""
+    """Recompute a quorum's commit index in equivalent ways; describe each result other than ``index``."""
     lower = {id: (min(known.values()) if held < index else held) for id, held in known.items()}
     ways = {
         "counting": _counted(voters, known),
