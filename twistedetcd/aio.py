@@ -56,7 +56,7 @@ def _wake_loop(loop: asyncio.AbstractEventLoop, futures: list[asyncio.Future[Non
 
 
 async def _wait(job: Job[T]) -> T:
-    """Run a job, mapping cancellation in both directions."""
+    """Await a call in the reactor's thread, propagating cancellation between asyncio and Twisted."""
     loop = asyncio.get_running_loop()
     done = loop.create_future()
     try:
@@ -94,7 +94,7 @@ def _method(
 
 
 class Stream(handles.BaseStream[T]):
-    """An asynchronous iterator that loses nothing when a wait is cancelled."""
+    """An asynchronous iterator over watch, mirror or election updates. Cancelling a wait loses no item."""
 
     async def next(self) -> T | None:
         """Wait for the next item, or return ``None`` at the end."""
@@ -139,7 +139,7 @@ class Mirror(handles.BaseMirror):
 
     @property
     def records(self) -> Mapping[bytes, KeyValue]:
-        """The keys at one revision.  Raises the error that stopped the updates, if any."""
+        """The mirrored records by key, all at one revision. Raises the mirror's error if it has failed."""
         if (records := self._records()) is None:
             raise RuntimeError("the mirror is not loaded: use async with, or await wait_synced() first")
         return records
@@ -241,17 +241,22 @@ class Lock(handles.BaseLock):
 
     @property
     def held(self) -> HeldLock | None:
-        """The `HeldLock` that this task acquired, even if since lost; else another task's, or ``None``."""
+        """
+        The `HeldLock` that the calling task acquired, or `None` if no task holds this ``Lock``.
+
+        A task that has lost the lock still gets its own `HeldLock`. A task that has not acquired the lock
+        gets the most recent holder's.
+        """
         held = self._lock().held
         return None if held is None else HeldLock(self._session().thread, held)
 
     @property
     def lease(self) -> Lease | None:
-        """The lease that backs the lock's acquisition, `held`."""
+        """The lease attached to the lock holder's key. The lock is lost if this lease expires."""
         return held.lease if (held := self.held) else None
 
     def acquire(self) -> Coroutine[Any, Any, HeldLock]:
-        """Wait until the lock is acquired, and return the acquisition."""
+        """Wait until the lock is acquired, and return a ``HeldLock`` with its key and fencing token."""
         # The attempt belongs to the calling task, even if asyncio.wait_for runs it in another one.
         return _convert(self._acquire(), partial(HeldLock, self._session().thread))
 
@@ -260,7 +265,7 @@ class Lock(handles.BaseLock):
         return _convert(self._try_acquire(), bool)
 
     async def release(self) -> None:
-        """Release the lock (the acquisition in `held`).  Does nothing if it is not held."""
+        """Release the ``HeldLock`` in this lock's `held` attribute. Does nothing if the lock is not held."""
         if held := self.held:
             await held.release()
 

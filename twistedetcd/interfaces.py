@@ -466,8 +466,8 @@ class IWALFactory(Interface):
             directory: The WAL directory.
             index: The snapshot's index; 0 if there is no snapshot.
             term: The snapshot's term.
-            keeping: The I/O settings, as in `create`.
-            options: The plugin's options, as in `create`.
+            keeping: The ``LogOptions`` that specify where and how blocking I/O runs.
+            options: The parsed options that the user set, with hyphens in names replaced by underscores.
 
         Raises:
             WALSnapshotError: The WAL starts after the snapshot.  `IWAL.read_all` may raise this instead.

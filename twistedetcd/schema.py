@@ -52,7 +52,7 @@ AUTH_ENABLED = b"authEnabled"  # one byte, 1 or 0
 AUTH_REVISION = b"authRevision"  # 8 bytes big-endian; none before the first change of users or roles
 
 FIRST_AUTH_REVISION = (1).to_bytes(8, "big")
-"""What a missing `AUTH_REVISION` means. Snapshots state it, so only some members of a cluster store it."""
+"""The auth revision if none is stored. Snapshots write it out, so only some members may store it."""
 
 AUTH_USERS = b"authUsers"
 """Bucket owned by auth: user name → ``authpb.User``."""

@@ -44,7 +44,7 @@ P = ParamSpec("P")
 
 
 def _wait(job: Job[T], timeout: float | None = None) -> T:
-    """Run a job, and cancel it if the wait is interrupted or times out."""
+    """Block on a call in the reactor's thread, and cancel it if the wait is interrupted or times out."""
     done = threading.Lock()
     done.acquire()
     try:
@@ -69,7 +69,7 @@ def _method(method: Callable[Concatenate[EtcdClient, P], Deferred[T]]) -> Callab
 
 
 class Stream(handles.BaseStream[T]):
-    """An iterator that loses nothing when a wait is interrupted or times out."""
+    """An iterator over watch, mirror or election updates. An interrupted or timed-out wait loses no item."""
 
     def next(self, timeout: float | None = None) -> T | None:
         """Wait for the next item, or return ``None`` at the end."""
@@ -113,7 +113,7 @@ class Mirror(handles.BaseMirror):
 
     @property
     def records(self) -> Mapping[bytes, KeyValue]:
-        """The keys at one revision, once loaded.  Raises the error that stopped the updates, if any."""
+        """The mirrored records by key, all at one revision, once loaded. Raises if the mirror has failed."""
         while (records := self._records()) is None:
             self.wait_synced()
         return records
@@ -199,17 +199,22 @@ class Lock(handles.BaseLock):
 
     @property
     def held(self) -> HeldLock | None:
-        """The calling thread's acquisition, even if lost; otherwise the current one, if there is any."""
+        """
+        The ``HeldLock`` that the calling thread acquired, or `None` if no thread holds this ``Lock``.
+
+        A thread that has lost the lock still gets its own ``HeldLock``. A thread that has not acquired the
+        lock gets the most recent holder's.
+        """
         held = self._lock().held
         return None if held is None else HeldLock(self._session().thread, held)
 
     @property
     def lease(self) -> Lease | None:
-        """The lease that backs the lock's acquisition, `held`."""
+        """The lease attached to the lock holder's key. The lock is lost if this lease expires."""
         return held.lease if (held := self.held) else None
 
     def acquire(self, timeout: float | None = None) -> HeldLock:
-        """Wait until the lock is acquired, and return the acquisition."""
+        """Wait until the lock is acquired, and return a ``HeldLock`` with its key and fencing token."""
         return HeldLock(self._session().thread, _wait(self._acquire(), timeout))
 
     def try_acquire(self) -> bool:
@@ -217,7 +222,7 @@ class Lock(handles.BaseLock):
         return _wait(self._try_acquire()) is not None
 
     def release(self) -> None:
-        """Release the lock (the acquisition in `held`).  Does nothing if it is not held."""
+        """Release the ``HeldLock`` in this lock's `held` attribute. Does nothing if the lock is not held."""
         if held := self.held:
             held.release()
 

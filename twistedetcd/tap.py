@@ -101,7 +101,7 @@ class Options(TwistedOptions):
 
 
 def _has_log_flags(config: Config, words: Sequence[str]) -> bool:
-    """Return whether logging was configured; explicitly asking for the default format counts."""
+    """Return whether the user set a logging option, including an explicit ``--log-format json``."""
     return (
         (config.log_level, config.log_format, config.log_outputs) != ("info", "json", ("default",))
         or "ETCD_LOG_FORMAT" in os.environ
@@ -116,7 +116,7 @@ def _read_file(path: str) -> bytes:
 
 class CannotStartError(SystemExit, Exception):
     """
-    An exit that twistd cleans up after.
+    A startup failure that ends the process and lets twistd clean up.
 
     As an `Exception`, it makes twistd remove its PID file.  As a `SystemExit`, it exits with ``status``
     and no traceback; the reason has already been logged.
@@ -211,8 +211,8 @@ class MemberProcess(OwnProcess):
 
     Args:
         config: The member's configuration.
-        own_log: As for `OwnProcess`.
-        twistd: As for `OwnProcess`.
+        own_log: Whether to log in etcd's format instead of using twistd's log.
+        twistd: The options of twistd, if it runs the process.
     """
 
     def __init__(self, config: Config, own_log: bool, twistd: Any = None) -> None:
@@ -236,7 +236,11 @@ class MemberProcess(OwnProcess):
             end_failed()
 
     def _waiting(self, awaited: str) -> None:
-        """Fail now if a port is unusable, and limit how long the ``twistd`` command waits."""
+        """
+        Prepare for a startup step that can wait indefinitely, such as waiting for a quorum.
+
+        Fail early if a port cannot be bound, and limit how long ``twistd`` stays in the foreground.
+        """
         from twisted.internet import reactor
 
         config = self._config
@@ -284,8 +288,8 @@ class GatewayProcess(OwnProcess):
 
     Args:
         config: The gateway's configuration.
-        own_log: As for `OwnProcess`.
-        twistd: As for `OwnProcess`.
+        own_log: Whether to log in etcd's format instead of using twistd's log.
+        twistd: The options of twistd, if it runs the process.
     """
 
     def __init__(self, config: GatewayConfig, own_log: bool, twistd: Any = None) -> None:
@@ -336,7 +340,7 @@ def _observer(config: Config, twistd_log: str | None) -> ILogObserver:
 
 
 def _log_signal() -> None:
-    """Log which signal stops the process, if one does."""
+    """Log the name of the signal that triggered shutdown, if there was one."""
     from twisted.internet import reactor
 
     number = exit_signal(reactor)

@@ -235,7 +235,7 @@ def _snapshot(snapshot: raft_pb2.Snapshot) -> Snapshot:
 _PLAIN = (None, False, 0, b"", 0)
 """The default values of a message's fields from ``snapshot`` through ``vote``."""
 _PLAIN_FIELDS = b"\x50\x00\x58\x00\x68\x00"
-"""The encoding of those default fields, which ends most messages."""
+"""The encoding of a Raft message's trailing fields when all have default values, as most do."""
 
 
 @lru_cache(256)
@@ -253,7 +253,7 @@ def _read_head(head: bytes) -> tuple[int, ...]:
 
 def encode_entry_fields(entries: Sequence[Entry]) -> list[bytes]:
     """
-    Encode the entries of a message, as `encode_message` takes them.
+    Encode Raft entries in advance, for the ``entry_fields`` argument of `encode_message`.
 
     Raises:
         ValueError: A number is negative or has more than 64 bits.
@@ -417,7 +417,7 @@ def decode_snapshot_record(data: bytes) -> SnapshotRecord:
     Decode a WAL snapshot record.
 
     Raises:
-        ValueError: The bytes are not such a record.
+        ValueError: The bytes are not a valid WAL snapshot record.
     """
     record = _parse(record_pb2.Snapshot, data, "snapshot record")
     state = _conf_state(record.conf_state) if record.HasField("conf_state") else None

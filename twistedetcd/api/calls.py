@@ -251,7 +251,7 @@ def serve(
 def _serve_unchecked(
     member: EtcdServer, call: ServerCall, read: Callable[[], Work[list[bytes]]], requests: Iterable[Message]
 ) -> None:
-    """Repeat a read whose caller was never checked, unless authentication has been enabled since."""
+    """Retry a postponed, unauthenticated read; reject it if authentication has since been enabled."""
     if member.auth.enabled:
         refuse(call, AuthOldRevisionError())
     else:

@@ -45,12 +45,16 @@ class _Queue:
 
 
 class _Direct(Deferred[Any]):
-    """A fast-path get or put and its Deferred. The channel sets ``channel``, saving a constructor call."""
+    """
+    The Deferred of an in-process get or put that bypasses the gRPC handlers.
+
+    ``InProcessChannel`` assigns ``channel`` after construction, to save a constructor call.
+    """
 
     channel: InProcessChannel
 
     def reply(self, message: bytes) -> None:
-        """Fire with the put's revision, which is the store's until the next entry is applied."""
+        """Fire with the store's current revision, which is the revision of the put just applied."""
         self.channel.waiting.pop(self, None)
         if not self.called:
             self.callback(self.channel.member.store.revision)  # type: ignore[union-attr]

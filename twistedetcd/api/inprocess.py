@@ -95,7 +95,7 @@ class LocalCalls:
         self._lease = lease
 
     def of(self, call: ServerCall) -> LocalCalls:
-        """Return a copy that uses the credentials of ``call``."""
+        """Return a ``LocalCalls`` whose requests are authorized with the credentials of the RPC ``call``."""
         bound = copy(self)
         bound._call = call
         return bound
@@ -122,9 +122,9 @@ class LocalCalls:
 
     def gone(self, key: bytes, revision: int) -> Deferred[None]:
         """
-        Fires once a key that existed at ``revision`` was deleted.  It may be cancelled.
+        Return a cancellable Deferred that fires when ``key`` is deleted after ``revision``.
 
-        It also fires if the revisions to look at were compacted, so read the key again.
+        It also fires if a compaction may have hidden the deletion, so the caller must read the key again.
         """
         gone = _DeletionWaiter()
         watches = self.member.watches

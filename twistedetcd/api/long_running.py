@@ -26,7 +26,7 @@ Serve = Callable[["LongRunningCall", Any], Coroutine["Deferred[Any]", Any, "byte
 
 class LongRunningCall:
     """
-    The receiver of a long-running call.
+    Runs the handler of an RPC that may wait indefinitely, such as Lock, and handles its cancellation.
 
     ``serve`` returns the response, or ``None`` to keep the call open. Without ``keep_code``, errors are sent
     as UNKNOWN, as in etcd's Lock and Election services.
@@ -125,7 +125,7 @@ class LongRunningCall:
 
 
 def long_running(member: EtcdServer, request_class: Any, serve: Serve, keep_code: bool = False) -> Method:
-    """Build a method whose calls are served by `LongRunningCall`."""
+    """Build a gRPC method that takes one request and may wait indefinitely, such as Lock or Observe."""
 
     def stream(call: ServerCall) -> Receiver:
         asked = call.request.terms
@@ -142,4 +142,4 @@ def long_running(member: EtcdServer, request_class: Any, serve: Serve, keep_code
 
 
 def _nothing() -> None:
-    """Do nothing."""
+    """Do nothing; a placeholder for a callback that has not been set."""

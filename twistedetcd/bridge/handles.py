@@ -1,4 +1,8 @@
-"""Base classes for the handles of ``aio`` and ``sync``.  They build jobs; the subclasses wait for them."""
+"""
+Base classes of the ``aio`` and ``sync`` clients and of their watches, mirrors, leases and locks.
+
+They prepare calls for the reactor's thread (jobs); the subclasses await or block on the results.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +61,7 @@ class Feed(Generic[T]):
         self._waiting: Waiting[None] = Waiting()
 
     async def fill(self) -> bool:
-        """Wait until there are items and return true, or return false at the end."""
+        """Wait until the queue has items and return true, or return false if the source is exhausted."""
         while not self.items and self._batches is not None:
             filled = self._waiting.wait()
             if self._reading is None:
@@ -98,7 +102,7 @@ async def _batches(watch: Callable[[], Watch]) -> AsyncIterator[Sequence[Event]]
 
 
 def _started(thread: ReactorThread, create: Callable[[], T]) -> Callable[[], T]:
-    """Create an object in the reactor's thread without waiting, and return a getter for use there."""
+    """Schedule ``create`` in the reactor's thread; return a getter of its result, for use in that thread."""
     get = cache(create)
 
     def start() -> None:
@@ -110,7 +114,7 @@ def _started(thread: ReactorThread, create: Callable[[], T]) -> Callable[[], T]:
 
 
 class BaseStream(Generic[T]):
-    """The consumer of a `Feed`, which is closed once the consumer is no longer referenced."""
+    """Base class of the asyncio and blocking iterators. Garbage-collecting one closes its `Feed`."""
 
     def __init__(self, feed: Feed[T]) -> None:
         self._feed = feed
@@ -127,7 +131,7 @@ class BaseStream(Generic[T]):
 
 
 class BaseWatch(BaseStream[Event]):
-    """A watch in a background thread."""
+    """Base class of the asyncio and blocking watch handles."""
 
     def __init__(
         self, session: Session, key: str | bytes, end: str | bytes | None, revision: int, prev_kv: bool
@@ -166,7 +170,7 @@ class _Mirrored:
 
 
 class BaseMirror:
-    """A mirror in a background thread."""
+    """Base class of the asyncio and blocking handles for a local copy of a key range."""
 
     def __init__(self, session: PerProcess[Session], key: str | bytes, end: str | bytes | None) -> None:
         range_of(key, end)  # raises TypeError in the caller's thread
@@ -217,7 +221,7 @@ class BaseLease:
 
 
 class BaseHolder(Generic[H]):
-    """An acquisition of a lock or election in a background thread."""
+    """Base class of the asyncio and blocking handles for a held lock or an election's leadership."""
 
     def __init__(self, thread: ReactorThread, holder: H) -> None:
         self.key = holder.key
@@ -228,11 +232,15 @@ class BaseHolder(Generic[H]):
 
     @property
     def is_lost(self) -> bool:
-        """Whether the acquisition is known to have ended before it was released."""
+        """Whether the lock or leadership is known to have been lost before it was released."""
         return self._holder.is_lost
 
     def _release_briefly(self) -> Job[None]:
-        """Release, but stop waiting soon, so that an outage cannot hold up an exception or a cancellation."""
+        """
+        Return a job that releases the lock or leadership, waiting at most ``REVOKE_SECONDS``.
+
+        The limit keeps a cluster outage from delaying the caller's exception or cancellation.
+        """
         clock = self._thread.reactor
         return Job(
             self._thread, lambda: self._holder.release().addTimeout(REVOKE_SECONDS, clock, lambda *_: None)
@@ -267,7 +275,7 @@ class BaseLock:
 
     @property
     def key(self) -> bytes:
-        """The key of ``held``; empty while the lock is not held."""
+        """The etcd key that represents ownership of the lock; empty while the lock is not held."""
         return self._lock().key
 
     def _acquire(self) -> Job[HeldLock]:
@@ -313,7 +321,7 @@ class BaseTransaction:
 
 
 class BaseClient:
-    """A client in a background thread."""
+    """Base class of the asyncio and blocking clients, which run a Twisted client in a background thread."""
 
     def __init__(self, session: PerProcess[Session]) -> None:
         self._session = session

@@ -1,4 +1,4 @@
-"""A client or an embedded member in a background thread, and their replacement after a fork."""
+"""Runs a client or an embedded member in a background thread, and recreates the client after a fork."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Embedded:
             self._failure = failure
 
     def start(self) -> Job[PerProcess[Session]]:
-        """Return the job that starts the member.  A forked child's session reaches it over the network."""
+        """Return a job that starts the embedded member. Forked children connect to it over the network."""
         return Job(self.thread, self._start)
 
     async def _start(self) -> PerProcess[Session]:

@@ -43,7 +43,11 @@ class _Reactor(_Base):
         self.deliver()
 
     def deliver(self) -> None:
-        """Deliver the batches.  Doing so just before sleeping avoids contention for the GIL."""
+        """
+        Pass the items that ``ReactorThread.collect`` batched in this iteration to their callbacks.
+
+        Doing so just before the reactor sleeps avoids contention for the GIL.
+        """
         while self.batches:
             (deliver, target), items = self.batches.popitem()
             deliver(target, items)
@@ -105,7 +109,7 @@ class ReactorThread:
                 self._log.failure("unexpected error in the etcd client's thread")
 
     def collect(self, deliver: Callable[[Any, list[T]], None], target: object, item: T) -> None:
-        """Call ``deliver`` once with all items that are collected for ``target`` in this iteration."""
+        """Add ``item`` to a batch; ``deliver(target, items)`` is called once per reactor iteration."""
         self.reactor.batches.setdefault((deliver, target), []).append(item)
 
     def stop(self, cleanup: Callable[[], object] = lambda: None) -> None:
@@ -194,7 +198,7 @@ class Job(Generic[T]):
         return outcome
 
     def cancel(self) -> None:
-        """Cancel the call, or undo it if it succeeds regardless."""
+        """Cancel the call. If it succeeds anyway, release its result with the job's ``undo`` callback."""
         self.thread.submit(self._cancel)
 
     def _cancel(self) -> None:

@@ -1,4 +1,4 @@
-"""The commands that both tools have: ``version``, ``help`` and ``completion``."""
+"""The ``version``, ``help`` and ``completion`` commands of ``twistedetcdctl`` and ``twistedetcdutl``."""
 
 from __future__ import annotations
 
@@ -49,7 +49,11 @@ def _completion(tool: Tool, call: Any) -> str:
 
 
 def standard_commands(tool: Tool) -> tuple[Command, ...]:
-    """Return the commands for a tool whose invocations have ``program``, ``words`` and ``notice``."""
+    """
+    Return the ``version``, ``help`` and ``completion`` commands for a command-line tool.
+
+    The tool's invocation objects must have ``program``, ``words`` and ``notice`` attributes.
+    """
     explain, script = partial(_help, tool), partial(_completion, tool)
     return (
         Command("version", "", "Show the matching etcd release and API version", _version, example="version"),

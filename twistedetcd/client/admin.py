@@ -97,11 +97,19 @@ class AdminClient:
         return self._command(CLUSTER + "MemberRemove", rpc.MemberRemoveRequest(ID=member_id))
 
     def status(self) -> Deferred[rpc.StatusResponse]:
-        """Return one member's version, leader and database size.  To choose it, connect to it alone."""
+        """
+        Return one member's version, leader and database size.
+
+        To select the member, create a client with only that member's endpoint.
+        """
         return self.call(MAINTENANCE + "Status", rpc.StatusRequest())
 
     def defragment(self, seconds: float = 600.0) -> Deferred[None]:
-        """Defragment one member, waiting up to ``seconds``.  To choose it, connect to it alone."""
+        """
+        Defragment one member's database, waiting up to ``seconds``.
+
+        To select the member, create a client with only that member's endpoint.
+        """
         return self._command(MAINTENANCE + "Defragment", rpc.DefragmentRequest(), seconds)
 
     def alarms(self) -> Deferred[list[rpc.AlarmMember]]:

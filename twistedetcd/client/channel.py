@@ -119,7 +119,7 @@ class _RetryLoop:
         self._running.cancel()
 
     def check_token(self, reason: str) -> None:
-        """Raise an error that leads to a new login if a stale token may be why a watch was refused."""
+        """Raise ``InvalidAuthTokenError`` to log in again if a watch rejection suggests a stale token."""
         kind = type(EtcdError.told(Code.UNKNOWN, reason.rpartition(" desc = ")[2]))
         # etcd 3.5.1 reports a stale token as a lack of permission.
         is_stale = REFUSALS.get(kind) is Next.LOG_IN or (kind is PermissionDeniedError and not self._logins)

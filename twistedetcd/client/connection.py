@@ -384,7 +384,7 @@ class Connection(Protocol):
         self._flush()
 
     def stopProducing(self) -> None:
-        """The transport is closing; `connectionLost` follows."""
+        """Do nothing: the transport is closing, and `connectionLost` cleans up."""
 
     def _flush(self) -> None:
         """Write pending frames until the transport pauses, and close the connection once it has drained."""

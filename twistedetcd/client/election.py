@@ -40,7 +40,7 @@ class Leadership(Holder):
             raise ElectionNotLeaderError
 
     def resign(self) -> Deferred[None]:
-        """Resign by revoking the lease, so the next candidate becomes leader.  Fails like `Lease.revoke`."""
+        """Resign by revoking the lease, so the next candidate becomes leader. May fail with ``EtcdError``."""
         return self.release()
 
     async def __aenter__(self) -> Leadership:

@@ -36,7 +36,7 @@ class HeldLock(Holder):
     # Earlier releases returned the Lock itself, so programs may use this object to lock again.
 
     def acquire(self) -> Deferred[HeldLock]:
-        """Wait for the lock again, and make this handle stand for the new acquisition."""
+        """Wait to acquire the lock again, and update this ``HeldLock`` with the new key and lease."""
         return self._again(wait=True).addCallback(lambda _: self)
 
     def try_acquire(self) -> Deferred[bool]:
@@ -58,7 +58,11 @@ class HeldLock(Holder):
 
 @dataclass
 class Attempt:
-    """One task's attempt to acquire a lock: its result so far, or else that of the task's previous one."""
+    """
+    One task's attempt to acquire a lock.
+
+    ``held`` is the resulting ``HeldLock``. Until the attempt succeeds, it is the task's previous one, if any.
+    """
 
     held: HeldLock | None = None
 
@@ -92,7 +96,12 @@ class Lock:
 
     @property
     def held(self) -> HeldLock | None:
-        """The calling task's acquisition, even if lost; otherwise the current one, if there is any."""
+        """
+        The ``HeldLock`` that the calling task acquired, or `None` if no task holds this ``Lock``.
+
+        A task that has lost the lock still gets its own ``HeldLock``. A task that has not acquired the lock
+        gets the most recent holder's.
+        """
         held = self._own()
         if held is None or (held.is_released and not held.is_lost):
             held = self._latest
@@ -100,12 +109,12 @@ class Lock:
 
     @property
     def key(self) -> bytes:
-        """The etcd key of the lock's acquisition, `held`; empty while the lock is not held."""
+        """The etcd key that represents ownership of the lock; empty while the lock is not held."""
         return held.key if (held := self.held) else b""
 
     @property
     def lease(self) -> Lease | None:
-        """The lease that backs the lock's acquisition, `held`."""
+        """The lease attached to the lock holder's key. The lock is lost if this lease expires."""
         return self.held.lease if self.held else None
 
     def _own(self) -> HeldLock | None:
@@ -113,14 +122,14 @@ class Lock:
         return attempts[self].held if attempts and self in attempts else None
 
     def _entered(self, kind: type[BaseException] | None) -> HeldLock | None:
-        """Return the acquisition that the end of the calling task's ``with`` block releases."""
+        """Return the ``HeldLock`` to release when the calling task leaves its ``with`` block."""
         own = self._own()
         if own is None and kind is GeneratorExit and self._was_superseded:
             return None  # the garbage collector closes a coroutine outside its task, so the owner is unknown
         return own or self._latest
 
     def _attempt(self) -> Attempt:
-        """Record a new attempt.  This must run in the task or thread that wants the lock."""
+        """Record an attempt to acquire the lock. This must run in the acquiring task or thread."""
         attempts = WeakKeyDictionary(_attempts.get(None) or {})
         attempt = attempts[self] = Attempt(self._own())
         _attempts.set(attempts)
@@ -179,7 +188,7 @@ class Lock:
 
     def release(self) -> Deferred[None]:
         """
-        Release the lock (the acquisition in `held`).  Does nothing if it is not held.
+        Release the ``HeldLock`` in this lock's `held` attribute. Does nothing if the lock is not held.
 
         Raises:
             EtcdError: The request failed.  The lock is released when its lease expires.

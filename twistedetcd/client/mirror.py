@@ -29,7 +29,7 @@ class Mirror:
     A local copy of a key range, updated in the background until it is cancelled or no longer referenced.
 
     Iterating is optional.  It yields a PUT event for each existing key, then every later change.  Changes
-    that were compacted during an outage, or made between two loops, are yielded as differences.  An
+    that were compacted during an outage, or made while no loop ran, are yielded as differences.  An
     application that applies every event to a copy therefore converges on the cluster's state.
 
     Args:
@@ -52,7 +52,11 @@ class Mirror:
 
     @property
     def synced(self) -> Deferred[None]:
-        """Fires once the initial keys are loaded and a running loop has seen them; fails if loading does."""
+        """
+        A Deferred that fires once the initial keys are loaded, or fails if loading them fails.
+
+        If an ``async for`` loop is iterating over the mirror, it receives those keys first.
+        """
         return keeping(self, self._replica.synced.wait())
 
     @property
@@ -61,7 +65,7 @@ class Mirror:
         return self._replica.ended.addCallback(lambda _: self._replica.failure)
 
     def copy(self) -> Mapping[bytes, KeyValue]:
-        """Return a read-only copy of the records, or raise the error that stopped them.  Thread-safe."""
+        """Return a read-only copy of the records, or raise the error that stopped the mirror. Thread-safe."""
         return self._replica.copy()
 
     def cancel(self) -> None:
@@ -89,7 +93,7 @@ class Mirror:
 
 
 class _Reader(AsyncIterator[Event]):
-    """The iterator of one loop over a mirror.  Python drops it when the loop is left."""
+    """The iterator of one ``async for`` loop over a mirror, garbage-collected when the loop exits."""
 
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
@@ -126,7 +130,7 @@ class Replica:
 
     @property
     def ended(self) -> Deferred[None]:
-        """Fires when the updates stop, for any reason."""
+        """A Deferred that fires when the mirror stops updating, for any reason."""
         return self._ended.wait()
 
     async def _follow(self, key: bytes, end: bytes | None) -> None:
@@ -157,7 +161,7 @@ class Replica:
                 watch.cancel()
 
     async def _apply(self, revision: int, events: Sequence[Event]) -> None:
-        """Advance to a revision, as soon as a running loop asks for more."""
+        """Apply one revision's events to the mirror, first waiting for any iterator to request more."""
         while self._revision and self._readers and not self._supply:
             await self._demand.wait()
         if self._readers:
@@ -183,7 +187,7 @@ class Replica:
             raise CancelledError
 
     def copy(self) -> Mapping[bytes, KeyValue]:
-        """Return the records of one revision, from any thread."""
+        """Return a copy of the mirrored records, all at one revision. Thread-safe."""
         if self.failure is not None:
             self.failure.raiseException()
         with self._copy_lock:
@@ -192,14 +196,14 @@ class Replica:
             return self._copy
 
     def attach(self) -> None:
-        """Start producing events for a loop, beginning with what earlier loops have not seen."""
+        """Register an iterator over the mirror, and queue the changes that earlier iterators missed."""
         self._readers += 1
         if self._yielded is not None:
             self._events += _differences(self._yielded, self.records, self._revision)
             self._yielded = None
 
     def detach(self) -> None:
-        """Continue without a loop that was left."""
+        """Unregister an iterator over the mirror, so that updates no longer wait for it."""
         self._readers -= 1
         if self._revision:
             self.synced.fire()
@@ -225,7 +229,7 @@ class Replica:
         self.end(failure)
 
     def stop(self) -> None:
-        """End with `ClientClosedError`.  Called when the client is closed."""
+        """Stop the mirror with `ClientClosedError`. Called when the client is closed."""
         self.end(Failure(ClientClosedError()))
 
     def end(self, failure: Failure | None = None) -> None:

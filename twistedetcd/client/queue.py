@@ -69,11 +69,11 @@ class Holder:
 
     @property
     def is_lost(self) -> bool:
-        """Whether the acquisition is known to have ended before it was released."""
+        """Whether the lock or leadership is known to have been lost before it was released."""
         return self._was_lost or (self.lease.is_over and not self.is_released)
 
     async def verify(self) -> None:
-        """Ask the cluster whether the acquisition still holds, and raise `LockLostError` if not."""
+        """Ask the cluster whether the lock or leadership is still held; raise `LockLostError` if not."""
         try:
             # Without a range, etcd would evaluate the condition on the member's possibly stale state.
             found = await self.lease.during(self._client.txn([self.guard], [get(self.guard.key)]))
@@ -84,7 +84,7 @@ class Holder:
             raise LockLostError
 
     def release(self) -> Deferred[None]:
-        """Revoke the lease, so the next candidate takes over.  Fails like `Lease.revoke`."""
+        """Release the lock or leadership by revoking its lease. May fail with ``EtcdError``."""
         check_thread(self._client.clock)
         self._mark_released()
         return self.lease.revoke()
@@ -101,7 +101,7 @@ class Holder:
 
 
 async def take_if_free(client: EtcdClient, name: bytes, lease: Lease) -> Place | None:
-    """Join a queue only if it is empty."""
+    """Acquire a lock only if it has no holder or waiters; return the queue position, or else `None`."""
     key = candidate_key(name, lease.id)
     taken = await client.txn([Key(*prefix_of(name)).version == 0], [put(key, b"", lease.id)])
     return Place(key, taken.header.revision) if taken.succeeded else None

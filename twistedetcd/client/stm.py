@@ -55,7 +55,7 @@ class Transaction:
 
     @contextmanager
     def _attempt(self) -> Iterator[None]:
-        """Treat the compaction of this transaction's revision as a conflict, however it is wrapped."""
+        """Suppress any exception if this transaction's revision was compacted, so that it is retried."""
         try:
             yield
         except Exception:

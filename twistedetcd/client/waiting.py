@@ -59,7 +59,11 @@ class Signal(Waiting[None]):
         return waiter
 
     def _drop_unused(self) -> None:
-        """Drop the last Deferred if it has no callback and no owner, so polling ``called`` leaks nothing."""
+        """
+        Discard the newest waiter's Deferred if it has no callbacks and no other references.
+
+        Otherwise a caller that polls ``wait().called`` would leak one Deferred per poll.
+        """
         if self._all:
             fields = vars(self._all[-1])  # Twisted has renamed the list; under an unknown name, keep it
             if not fields.get("_callbacks", fields.get("callbacks", True)):

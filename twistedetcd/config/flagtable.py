@@ -78,7 +78,7 @@ class Flag:
         return self.meaning(self.kind.parse(self.default))
 
     def meaning(self, value: Value) -> Value:
-        """Return the effective value, substituting ``zero`` for a zero or empty one."""
+        """Return the flag's effective value: ``value``, or the fallback in ``Flag.zero`` if 0 or empty."""
         return value if value or self.zero is None else self.kind.parse(self.zero)
 
 

@@ -31,7 +31,9 @@ def protoc(*arguments: str) -> str:
 
 def generate(version: str) -> dict[str, str]:
     """
-    Return each module's and stub's text by file name.  Stubs vary with protoc's ``version`` and cite it.
+    Return the source of the generated modules and stubs by file name.
+
+    The stubs' headers record protoc's ``version``, because their content depends on it.
     """
     protos = sorted(str(path.relative_to(ROOT)) for path in HERE.glob("*.proto"))
     texts = {}

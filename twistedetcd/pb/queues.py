@@ -9,7 +9,7 @@ def prefix_of(name: bytes) -> tuple[bytes, bytes]:
 
 
 def first_in(name: bytes) -> RangeRequest:
-    """A request for the first candidate in the queue."""
+    """Build a request for the oldest candidate of a lock or election: the holder or leader."""
     key, end = prefix_of(name)
     return RangeRequest(
         key=key, range_end=end, sort_target=RangeRequest.CREATE, sort_order=RangeRequest.ASCEND, limit=1
@@ -22,7 +22,7 @@ def created_at(key: bytes, revision: int) -> Compare:
 
 
 def delete_candidate(key: bytes, revision: int) -> TxnRequest:
-    """A request to delete a candidate, but not a later one with the same key."""
+    """Build a request that deletes a lock or election candidate's key, unless it has been recreated."""
     delete = RequestOp(request_delete_range=DeleteRangeRequest(key=key))
     return TxnRequest(compare=[created_at(key, revision)], success=[delete])
 
@@ -33,7 +33,7 @@ def candidate_key(name: bytes, lease: int) -> bytes:
 
 
 def last_before(name: bytes, revision: int) -> RangeRequest:
-    """A request for the candidate directly ahead of the one created at ``revision``."""
+    """Build a request for the lock or election candidate just ahead of the one created at ``revision``."""
     request = first_in(name)
     request.sort_order = RangeRequest.DESCEND
     request.max_create_revision = revision - 1

@@ -30,9 +30,9 @@ from twistedetcd.raft.types import Message, MessageType
 
 class AutoTransport(PeerTransport):
     """
-    The native transport, extended to pass the peers that do not speak it to a `RaftHTTPTransport`.
+    A peer transport that uses the native protocol where possible, and etcd's HTTP protocol otherwise.
 
-    The arguments are those of the two transports.
+    The arguments are those of ``PeerTransport`` and ``RaftHTTPTransport``.
     """
 
     def __init__(

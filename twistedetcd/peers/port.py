@@ -52,7 +52,7 @@ class PortOwner(Protocol):
     """Provides the protocols for connections that other members open to the peer port."""
 
     def accepted(self) -> IProtocol:
-        """Return the protocol for a connection that a member has dialed; it has ``is_member``."""
+        """Return the protocol for an inbound peer connection. It must have an ``is_member`` attribute."""
 
 
 class PeerPortProtocol(TwistedProtocol):

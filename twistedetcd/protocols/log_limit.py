@@ -7,7 +7,7 @@ from twisted.internet.interfaces import IReactorTime
 QUIET_SECONDS = 600.0
 """How long repeats of the same error from the same source are suppressed."""
 TOLD_MAX = 1000
-"""Limit on messages in that period, so that distinct errors cannot flood the log either."""
+"""Maximum messages logged per ``QUIET_SECONDS``, so that distinct errors cannot flood the log either."""
 
 
 class LogLimiter:

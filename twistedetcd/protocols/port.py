@@ -67,7 +67,7 @@ class ClientPortProtocol(Protocol):
             self._start_timeout()
 
     def handshakeCompleted(self) -> None:
-        """Let the connection idle: pools and proxies connect long before their first request."""
+        """Cancel the timeout after the TLS handshake: pools and proxies connect long before any request."""
         self._cancel_timeout()
 
     def _start_timeout(self) -> None:

@@ -75,7 +75,11 @@ class Turn:
             self._schedule()
 
     def hurry(self) -> None:
-        """Flush now, or schedule it if a flush is pending or the previous batch had several calls."""
+        """
+        Run the end-of-turn work and flush output now, unless waiting is likely to batch more calls.
+
+        It waits if a flush is already scheduled or the previous batch had several calls.
+        """
         self._wanted = True
         if self._gathering:
             return
@@ -86,7 +90,7 @@ class Turn:
 
     def write(self, holder: Flushable) -> None:
         """
-        Schedule one flush of ``holder`` for the end of the turn.
+        Schedule a flush of the connection ``holder`` for the end of this reactor iteration.
 
         After `write_soon` it is flushed when the next holder has output, if that is earlier.
         """

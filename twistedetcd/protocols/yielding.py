@@ -19,10 +19,10 @@ LONG_SECONDS = 0.001
 LONG_PAUSE_SECONDS = 10.0
 """How long yielding is suspended after it was found to be slow."""
 standalone = False
-"""Set by `twistedetcd.tap`.  Yielding is off otherwise, to spare the application."""
+"""Whether the member has its own process (see `twistedetcd.tap`). An embedded one never yields the CPU."""
 
 GiveWay: TypeAlias = Callable[[], None]
-"""Called after work that other processes wait for, and before work that they do not wait for."""
+"""A function that yields the CPU, called after sending a response and before background work."""
 
 
 def keep_on() -> None:

@@ -89,7 +89,7 @@ class AlarmController:
             self._ask(AlarmRequest.DEACTIVATE, NOSPACE, self._id)
 
     def check_capable(self, action: int) -> Deferred[None]:
-        """Check that the members' releases allow an alarm to be raised or disarmed; see `Capabilities`."""
+        """Check that the other members' software versions support raising and disarming alarms."""
         # The first release ignores alarms and keeps writing, which matters only when the first one is raised.
         first = action == AlarmRequest.ACTIVATE and not self._alarms.active()
         return self._capabilities.check(kinds.ALARM_CHANGE, silently_misapplied=first)
@@ -134,7 +134,7 @@ def _way_back(kind: int, member: int) -> str:
 
 
 class _Asked:
-    """A `Waiter` that allows an alarm request to be repeated once it has completed."""
+    """A `Waiter` that clears an alarm proposal's in-flight marker when the proposal succeeds or fails."""
 
     def __init__(self, asking: dict[_Asking, float], asked: _Asking) -> None:
         self._asking = asking

@@ -216,7 +216,7 @@ class ApplyLoop:
             self._log.failure(_NOT_DELIVERED)
 
     def expire(self, now: float, error: EtcdError) -> None:
-        """Time out the slow entry's waiter if its deadline has passed. The entry is still applied."""
+        """Time out the request of a partly applied entry if its deadline has passed. Applying continues."""
         if self._slow is not None:
             waiter = self._slow.waiter
             if waiter is not None and self._slow.until <= now:

@@ -149,7 +149,7 @@ def check_log_covers(mark: AppliedMark, begin: int, entries: Sequence[Entry]) ->
 
 def is_member(number: int, begin: Snapshot, entries: Sequence[Entry], index: int) -> bool:
     """
-    Return whether the snapshot and the entries up to ``index`` make ``number`` a member.
+    Return whether member ID ``number`` is in the cluster at raft ``index``, according to the WAL.
 
     A joining member has a WAL before it receives the entry that adds it.
     """

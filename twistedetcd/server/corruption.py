@@ -82,7 +82,7 @@ class CorruptionChecker:
 
     async def check(self, revision: int = 0) -> bool:
         """
-        Compare the stores up to a revision, 0 for the current one, and raise an alarm for each that differs.
+        Compare the members' store hashes at a revision (0 for the current one); raise CORRUPT on mismatch.
 
         Returns:
             Whether all members could be compared.

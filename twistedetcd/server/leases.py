@@ -352,7 +352,7 @@ class Leases:
 
 
 class _Then:
-    """A waiter that ignores the response."""
+    """A ``Waiter`` that calls ``done()`` if a proposal succeeds, or ``failed(code, message)`` if not."""
 
     def __init__(self, done: Callable[[], None], failed: Callable[[Code, str], None]) -> None:
         self._done = done

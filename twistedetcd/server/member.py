@@ -67,7 +67,7 @@ class Storage(NamedTuple):
     committer: Committer
     exchange: SnapshotTransfer
     defragmentation: Defragmentation | None
-    """``None`` if the host cannot replace the backend's files."""
+    """Defragments the backend; `None` if the host cannot replace the backend's files."""
     quota: Quota
     compactions: CompactionQueue
     hashes: Hashes
@@ -96,7 +96,7 @@ class Periodic(Protocol):
 
 
 class Controllers(NamedTuple):
-    """The components that react to time and to the member's state."""
+    """The member's background components, such as lease expiry and alarm handling."""
 
     leases: Leases
     alarm_controller: AlarmController
@@ -111,15 +111,15 @@ class Controllers(NamedTuple):
 
 class EtcdServer:
     """
-    One member, built by `twistedetcd.startup.assembly`.
+    A running etcd member, built by `twistedetcd.startup.assembly`.
 
-    The components of the four groups are its attributes, under the same names.
+    The fields of ``state``, ``storage``, ``consensus`` and ``controllers`` become its attributes.
 
     Args:
         clock: A monotonic clock.
         state: Identity and replicated state.
         storage: Backend maintenance.
-        consensus: The path of a request.
+        consensus: The components that replicate and apply requests.
         controllers: Leases, alarms and other background work.
     """
 
@@ -164,14 +164,14 @@ class EtcdServer:
 
     def start(self) -> Deferred[None]:
         """
-        Start the components. From here on the WAL is written to.
+        Start the member's components, which begin writing to the WAL.
 
         Returns:
             Fires when clients can be served.
 
         Raises:
-            StoppedError: The member was stopped before that.
-            Exception: The failure that stopped the member before that.
+            StoppedError: The member was stopped before it was ready.
+            Exception: The failure that stopped the member before it was ready.
         """
         self._resume_compaction()
         self._sweep_now()
@@ -324,7 +324,7 @@ class EtcdServer:
 
     def replace_store(self, put_in_place: Callable[[], tuple[int, int]]) -> None:
         """
-        Resume with the state of an installed snapshot.
+        Switch the member to the state of a snapshot from the leader, and resume applying entries.
 
         Args:
             put_in_place: Replaces the stores' content; returns the index and term of its last entry.

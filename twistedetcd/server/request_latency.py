@@ -108,7 +108,7 @@ class SlowRequestLog:
         self.late_seconds = late_seconds
 
     def since(self, now: float) -> float:
-        """Return the cutoff: a request completed now is slow if its deadline is earlier."""
+        """Return the threshold for slow requests: one that completes now with an earlier deadline is slow."""
         return now + self._timeout_seconds - self.late_seconds
 
     def report(self, now: float, requests: Iterable[tuple[float, Any, object]]) -> None:

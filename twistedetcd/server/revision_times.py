@@ -28,16 +28,16 @@ RESPONSE_SECONDS_MAX = 1.0
 GAP_MS_MAX = 2000
 """Revisions that appear between samples further apart than this have no time."""
 ENTRIES_MAX = 131_072
-"""18 hours of continuous writes.  Idle periods take no space."""
+"""Maximum revisions in the time index: 18 hours of continuous writes. Idle periods take no space."""
 RECORD = Struct(">4q")
-"""Two consecutive samples as revision and time, so that a lost record leaves a gap and no wrong time."""
+"""The on-disk record: two consecutive (revision, time) samples, so losing one gives no wrong time."""
 REVISION = "revision"
 """The peer RPC that returns the leader's revision in eight bytes.  Older releases reject it."""
 
 
 class RevisionTimes:
     """
-    The index: each sampled revision, with the first and last time at which it was current.
+    A mapping from each sampled revision to the first and last wall-clock time at which it was current.
 
     Times are Unix milliseconds, and 0 means unknown.
 
@@ -99,7 +99,7 @@ class RevisionTimes:
         self._is_failing = True
 
     def _add(self, revision: int, ms: int) -> bool:
-        """Add a sample, and return whether it begins a new entry."""
+        """Record that ``revision`` was current at time ``ms``; return whether it is new to the index."""
         revisions, first, last = self._revisions, self._first, self._last
         if revisions and ms < last[-1] - GAP_MS_MAX:  # the clock was set back, so later times are ambiguous
             self._delete(slice(bisect_left(last, ms - GAP_MS_MAX), None))
@@ -124,7 +124,11 @@ class RevisionTimes:
         return bool(self._last) and 0 <= self.now_ms() - self._last[-1] <= GAP_MS_MAX
 
     def _is_continuous(self, at: int) -> bool:
-        """Return whether sampling had no gap before entry ``at``, or before now if that is past the end."""
+        """
+        Return whether revisions were sampled without a gap just before the sample at position ``at``.
+
+        For the position past the end, return whether the last sample is recent.
+        """
         if at == len(self._first):
             return self._is_recent()
         return at > 0 and self._first[at] - self._last[at - 1] <= GAP_MS_MAX
@@ -145,7 +149,7 @@ class RevisionTimes:
 
 
 class RevisionSampler:
-    """Feeds the leader's revision to the index ``times``, and reports it to the followers while leading."""
+    """Periodically records the leader's revision in ``RevisionTimes``; a leader also serves it to peers."""
 
     def __init__(
         self, clock: IReactorTime, times: RevisionTimes, node: RaftNode, peers: Peers, election_seconds: float
@@ -161,12 +165,12 @@ class RevisionSampler:
         peers.answers[REVISION] = self._report
 
     def start(self) -> None:
-        """Take a sample at every interval."""
+        """Start sampling the leader's revision periodically."""
         self._awake_ms = self.times.now_ms()
         self._timer = self._clock.callLater(SAMPLE_SECONDS, self._tick)
 
     def stop(self) -> None:
-        """Stop sampling."""
+        """Stop sampling the leader's revision."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -178,7 +182,11 @@ class RevisionSampler:
         self.sample()
 
     def _detect_pause(self) -> None:
-        """A paused leader may have been replaced, which it learns within two election timeouts."""
+        """
+        Distrust this member's leadership for two election timeouts after the process was paused.
+
+        It can take that long to learn that another leader was elected.
+        """
         if self.times.now_ms() - self._awake_ms > GAP_MS_MAX and not self._node.raft.alone:
             self._trusted_from = self._clock.seconds() + 2 * self._election_seconds
 
@@ -191,7 +199,7 @@ class RevisionSampler:
         return succeed(self.times.local_revision().to_bytes(8, "big"))
 
     def sample(self) -> None:
-        """Take a sample now.  Without a response from a leader, the index has a gap."""
+        """Record the leader's current revision and the time; record nothing if no leader responds."""
         if self._node.raft.lead and self._timer is not None:
             response = self._peers.ask(self._node.raft.lead, REVISION, b"", RESPONSE_SECONDS_MAX)
             sampled = response.addCallback(self._sampled, self.times.now_ms())

@@ -13,7 +13,7 @@ from twistedetcd.server.slices import Slices
 
 
 class WatchDriver:
-    """Delivers watch events, one slice per reactor turn; calls ``failed`` if the history is unreadable."""
+    """Delivers watch events, one slice per reactor turn; calls ``failed`` if reading the store fails."""
 
     def __init__(self, clock: IReactorTime, watches: Watches, failed: Callable[[Failure], None]) -> None:
         self._slices = Slices(clock)

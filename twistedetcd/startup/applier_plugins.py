@@ -38,7 +38,7 @@ class ApplierPlugins:
 
     def before_store(self, agreed: str) -> Sequence[Link]:
         """
-        Return the local plugins' appliers and then the ``agreed`` ones, outermost first.
+        Return the locally configured appliers, then the cluster-wide ``agreed`` ones, outermost first.
 
         Raises:
             MemberError: An agreed plugin is not installed.

@@ -83,7 +83,7 @@ from twistedetcd.startup.host import Host
 FIRST_IDS = 1 << 47  # bound on the first request id, leaving half of the range for counting up
 GRPC_OVERHEAD_BYTES = 512 * 1024  # how much larger than an entry a gRPC request may be
 FORWARDED_ENTRY_BYTES_MAX = 15 * 1024 * 1024
-"""The sender enforces its own --max-request-bytes; a leader drops only what a peer frame could not carry."""
+"""Maximum size of a forwarded proposal: what fits a peer frame. The sender enforces --max-request-bytes."""
 DEFAULT_QUOTA_BYTES = 2 * 1024**3
 
 
@@ -423,7 +423,12 @@ class Assembly:
         )
 
     def _quota(self) -> Quota:
-        """Build the quota. The default is waived for a larger store, as the first release had no quota."""
+        """
+        Build the backend quota.
+
+        The default quota is not enforced on a store that already exceeds it, because the first release had no
+        quota.
+        """
         config, pending = self._config, self.disk.pending
         stated = config.quota_backend_bytes or DEFAULT_QUOTA_BYTES
         bytes_max: int | None = stated if stated > 0 else None
@@ -487,7 +492,7 @@ class Assembly:
         return links
 
     def _links(self, quota: Quota) -> list[Link]:
-        """Return the appliers that wrap the store's, outermost first."""
+        """Return the stages of the apply chain that run before the store's applier, outermost first."""
         disk = self.disk
         links = enforcing_links(disk.alarms, disk.auth, disk.lessor)
         if quota.near:
@@ -503,7 +508,7 @@ class Assembly:
 
 
 class _RaftPeers:
-    """Adapts three components to `twistedetcd.server.consensus.raftnode.Peers`."""
+    """The raft node's interface for sending messages to peers and installing the snapshots they send."""
 
     def __init__(self, peers: Peers, exchange: SnapshotTransfer, apply_loop: ApplyLoop) -> None:
         self._peers, self._exchange, self._apply_loop = peers, exchange, apply_loop

@@ -40,7 +40,7 @@ from twistedetcd.util.log_events import log_event
 MARK = "backend"
 _LMDB_FILE = "db.lmdb"
 ETCD = "etcd"
-"""In `MARK`, means that ``db`` is etcd's again and that all other stores are obsolete."""
+"""The value in the backend marker file meaning that ``db`` is Go etcd's and all other stores are obsolete."""
 _log = Logger()
 _numbers = count(1)
 FREED_BYTES = 8 << 20
@@ -136,7 +136,7 @@ def set_aside(directory: str) -> str:
 
 
 def _set_aside_stray(directory: str) -> None:
-    """Rename the database that etcd creates when it is started on a directory of this server."""
+    """Move aside a bbolt database that Go etcd left when started on a twistedetcd data directory."""
     if has_etcd_database(directory):
         log_event(_log.warn, "ignored an etcd database beside this member's store", path=set_aside(directory))
 
@@ -262,7 +262,11 @@ def _store_path(directory: str, used: Used) -> str:
 
 
 def _check_new(directory: str) -> None:
-    """Refuse to create a store if `MARK` was lost, because the existing store would then be removed."""
+    """
+    Raise ``MemberError`` if a store subdirectory exists although the ``backend`` marker file is missing.
+
+    Creating a new store would cause the existing one to be removed.
+    """
     for name in os.listdir(directory):
         if _PLACE.fullmatch(name):
             raise MemberError(
@@ -367,7 +371,7 @@ def remove_others(directory: str) -> None:
 
 
 class Replacement:
-    """A new, empty backend that will replace the active one; the arguments are as for `open_backend`."""
+    """A new, empty backend that is filled with a copy of the data and then replaces the active backend."""
 
     def __init__(self, spec: str, directory: str) -> None:
         self._factory, self._options = chosen("--backend", spec)
@@ -468,7 +472,12 @@ def _places(directory: str, place: str) -> list[str]:
 
 
 def _beside(directory: str, place: str) -> list[str]:
-    """Return the backend files directly in ``directory``: named as in ``place``, or listed by a plugin."""
+    """
+    Return the paths of the backend files that are directly in ``directory``.
+
+    A file counts if a backend plugin lists its name, or the store subdirectory ``place`` has a file of that
+    name.
+    """
     names = set(os.listdir(os.path.join(directory, place))) - {MARK} if place else set()
     if place and _db_is_lmdb(directory):
         names.update((DATABASE, f"{DATABASE}-lock"))
@@ -526,7 +535,7 @@ def _is_last_reference(descriptor: int) -> bool:
 
 
 def _mark(directory: str, used: Used | None) -> None:
-    """Durably write the `MARK` file, or remove it if ``used`` is ``None``."""
+    """Durably write the marker file that names the active backend, or remove it if ``used`` is `None`."""
     path = os.path.join(directory, MARK)
     if used is None:
         if os.path.exists(path):

@@ -172,7 +172,7 @@ class ClientPorts(Service):
         log_event(self._log.warn, "rejected connection on client endpoint", remote_addr=address, error=reason)
 
     def listen(self, kept: Sequence[socket]) -> None:
-        """Open the client ports, which the ``kept`` sockets reserve, or raise `MemberError`."""
+        """Close the port-reserving sockets ``kept`` and open the client ports, or raise `MemberError`."""
         config, addresses = self._config, self._config.client_addresses
         for one in kept:
             one.close()

@@ -364,7 +364,7 @@ def is_new(config: Config, files: IFiles) -> bool:
 
 
 def must_join(config: Config, files: IFiles) -> bool:
-    """Whether a member is new and joins an existing cluster, so that `Disk` needs ``joined``."""
+    """Return whether the member has no WAL yet and is configured to join an existing cluster."""
     return config.initial_cluster_state == "existing" and is_new(config, files)
 
 

@@ -49,7 +49,7 @@ _SHOWN_BYTES = 60
 
 
 class EtcdData(NamedTuple):
-    """The state from which etcd would restart."""
+    """The database and raft state read from a stopped Go etcd's data directory."""
 
     database: str
     """The path of ``db``, or of a received snapshot that was about to replace it."""
@@ -86,7 +86,7 @@ def read_etcd(snap_dir: str, wal_dir: str, keep_applied: bool = False) -> EtcdDa
     Read etcd's files without modifying them.  Applied entries are kept only with ``keep_applied``.
 
     Raises:
-        MemberError: The files are damaged or inconsistent, or hold something that this server cannot.
+        MemberError: The files are damaged or inconsistent, or hold data that is not supported.
         OSError: Disk I/O failed.
     """
     path = os.path.join(snap_dir, DATABASE)
@@ -191,7 +191,11 @@ def _corrections(image: ImageFile, index: int, snapshot: Snapshot, log: Recovere
 
 
 def _replay_membership(image: ImageFile, snapshot: Snapshot, changes: Sequence[Entry]) -> Roster:
-    """Rebuild the membership as etcd 3.5 does.  Its buckets can miss removals and promotions."""
+    """
+    Rebuild the membership from the raft snapshot and the WAL, as etcd 3.5 does.
+
+    The membership buckets in etcd's database can miss removals and promotions.
+    """
     stored = {int(key, 16): Member.from_json(data) for key, data in image.pairs(MEMBERS)}
     known = {*stored, *(int(key, 16) for key, _ in image.pairs(MEMBERS_REMOVED))}
     members, removed, _ = decode_membership(snapshot.data) if snapshot.index else ([], [], "")

@@ -20,7 +20,7 @@ class JoinInfo(NamedTuple):
     """A new member's identity, with the membership and ID of its cluster."""
 
     ourselves: Member
-    """This member, as in ``members``."""
+    """This member's own entry in ``members``."""
     members: tuple[Member, ...]
     """All members, by ascending id."""
     cluster_id: int

@@ -30,7 +30,7 @@ class OriginPolicy:
         }
 
     def know(self, host: bytes | None) -> bool:
-        """Whether a ``Host`` header has a name that is allowed, whatever the port."""
+        """Return whether the hostname in a ``Host`` header is on the allowlist, ignoring the port."""
         if ANY.encode() in self._hosts:
             return True
         name = (host or b"").lower()

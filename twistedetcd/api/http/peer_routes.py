@@ -146,5 +146,5 @@ class _Promote(_RPCPage):
 
 
 def rpc_pages(member: EtcdServer, tokens: Tokens) -> list[Page]:
-    """Return the endpoints; ``tokens`` identifies the client on whose behalf a learner is promoted."""
+    """Return the HTTP endpoints for peer RPCs; ``tokens`` authenticates learner promotion requests."""
     return [_Renew(member), _TimeToLive(member), _Hash(member), _Promote(member, tokens)]

@@ -63,7 +63,7 @@ class _MetricsPage(Page):
 
 
 class _Members(Page):
-    """The list of members, for a new member that joins."""
+    """Serves ``/members``, from which a joining member fetches the cluster's member list."""
 
     path = b"/members"
 

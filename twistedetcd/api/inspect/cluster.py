@@ -1,4 +1,4 @@
-"""The methods that describe all members.  They use peer RPCs, so one client endpoint is enough."""
+"""The Inspect RPCs that report on all members. They use peer RPCs, so one client endpoint is enough."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ OVERVIEW, TOP = "overview", "top"
 SAMPLE_SECONDS = 1.0
 RESPONSE_SECONDS = 1.0
 IN_FLIGHT_MAX = 32
-"""Concurrent calls, so that they cannot crowd out the peer RPCs of leases."""
+"""Maximum concurrent cluster-wide Inspect calls, so that they cannot crowd out lease peer RPCs."""
 
 
 class ClusterInspectionAPI:
-    """The handlers of Overview and Top."""
+    """Handles the Inspect service's cluster-wide RPCs: Overview (member status) and Top (client load)."""
 
     def __init__(self, member: EtcdServer, clients: ClientTraffic) -> None:
         self._member = member
@@ -44,7 +44,7 @@ class ClusterInspectionAPI:
         }
 
     async def _ask_all(self, kind: str, seconds: float) -> list[tuple[Member, tuple[bool, Any]]]:
-        """Return each member with whether it responded, and its response or the failure."""
+        """Send a peer RPC to all members; return each member, a success flag, and its response or failure."""
         if self._in_flight >= IN_FLIGHT_MAX:
             raise TooManyRequestsError
         members = sorted(self._member.cluster.members, key=lambda member: member.name)

@@ -1,4 +1,4 @@
-"""The methods that describe the store.  They are linearizable, and omit keys that the caller may not read."""
+"""The Inspect RPCs on the key-value store. They are linearizable and omit keys the caller may not read."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ Query = Callable[[Inspection, Any], Work[Any]]
 
 
 class StoreInspectionAPI:
-    """The handlers of Browse, Changes, Usage and Times."""
+    """Handles the Inspect service's RPCs on the key-value store: Browse, Changes, Usage and Times."""
 
     def __init__(self, member: EtcdServer, access: Access) -> None:
         self._member = member

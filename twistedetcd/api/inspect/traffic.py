@@ -12,7 +12,7 @@ from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.protocols.grpc.counting import UNATTRIBUTED, Traffic
 
 CLIENTS_KEPT = 1000
-"""The table grows by this many clients, then keeps this many of the busiest and those that have watches."""
+"""Pruning keeps this many of the busiest clients, plus any with watches; it runs after as many new ones."""
 CLIENTS_REPORTED = 100
 INVALID_TOKEN = "(invalid token)"
 _ZERO = (0, 0, 0)
@@ -32,7 +32,7 @@ class ClientTraffic:
         self._evicted_requests = 0
 
     def of(self, call: ServerCall) -> Traffic:
-        """Return the counters of a call's client."""
+        """Return the traffic counters of the client that made an RPC."""
         if call.request.refusal is not None:
             return UNATTRIBUTED  # this includes JSON over HTTP/2, which the gateway counts
         try:
@@ -73,7 +73,7 @@ class ClientTraffic:
         return self._evicted_requests + sum(traffic.requests for traffic in self._clients.values())
 
     def sample(self) -> Sample:
-        """Return a copy of the counters, for `report`."""
+        """Return a copy of the traffic counters, as a baseline from which `report` computes rates."""
         return {one: (one.requests, one.received_bytes, one.sent_bytes) for one in self._clients.values()}
 
     def report(self, since: Sample, seconds: float) -> list[ClientLoad]:

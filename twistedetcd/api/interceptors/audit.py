@@ -170,7 +170,7 @@ def _executed(request: TxnRequest, response: TxnResponse) -> Iterator[dict[str, 
 
 
 def _revision(message: bytes) -> int:
-    """The revision in a response's header, which comes first and is short."""
+    """Return the revision in an encoded response's header, without parsing the rest of the response."""
     if message[:1] != b"\x0a":
         return 0
     return RangeResponse.FromString(message[: 2 + message[1]]).header.revision

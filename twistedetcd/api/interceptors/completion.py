@@ -59,11 +59,12 @@ class _CallProxy:
 
 class EndingCall(_CallProxy):
     """
-    A call that reports its completion.
+    A gRPC call wrapper that invokes a callback when the call ends.
 
     Args:
         call: The call.
-        ended: See `Ended`.  If it raises, the exception is logged and the response is still sent.
+        ended: Called once with the status code and the start of a unary response.  If it raises,
+            the exception is logged and the response is still sent.
         whole: Whether ``ended`` needs all of a response that is sent in parts.
     """
 

@@ -31,7 +31,7 @@ RECONNECT_SECONDS_MAX = 5.0
 LAST_SECONDS_MAX = 1.0
 """Time allowed for flushing spans at shutdown."""
 WARNING_SECONDS = 300.0
-"""The least time between two warnings."""
+"""Minimum interval between warnings about span export."""
 
 
 class Collector:

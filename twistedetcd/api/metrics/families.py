@@ -13,7 +13,7 @@ from prometheus_client.utils import floatToGoString
 from twistedetcd.util.statistics import Histogram
 
 Labelled = Iterable[tuple[Mapping[str, str], float]]
-"""Values, each with its labels."""
+"""The samples of a metric, each with its label values."""
 NO_LABELS: Mapping[str, str] = {}
 _WHOLE_SAMPLE = re.compile(rb"^([^#\n].*)\.0$", re.MULTILINE)
 
@@ -26,7 +26,7 @@ def gauges(name: str, text: str, values: Labelled) -> Metric:
 
 
 def gauge(name: str, text: str, value: float) -> Metric:
-    """A gauge without labels."""
+    """Build a Prometheus gauge without labels."""
     return gauges(name, text, [(NO_LABELS, value)])
 
 
@@ -49,7 +49,7 @@ def page(registry: Collector) -> bytes:
 
 
 def counter(name: str, text: str, value: float) -> Metric:
-    """A counter without labels."""
+    """Build a Prometheus counter without labels."""
     return counters(name, text, [(NO_LABELS, value)])
 
 
@@ -58,7 +58,7 @@ def histograms(name: str, text: str, values: Iterable[tuple[Mapping[str, str], H
 
 
 def histogram(name: str, text: str, value: Histogram) -> Metric:
-    """A histogram without labels."""
+    """Build a Prometheus histogram without labels."""
     return histograms(name, text, [(NO_LABELS, value)])
 
 

@@ -109,7 +109,7 @@ class AuthAPI:
     # Changes.
 
     def _changing(self, request_class: Any, kind: str) -> Method:
-        """Build a method that proposes its request unchanged."""
+        """Build the gRPC method for an auth change whose request is proposed to Raft unmodified."""
         return method(self._member, request_class, partial(self._change, kind))
 
     def _change(self, kind: str, call: ServerCall, raw: bytes, request: Any) -> None:
@@ -134,7 +134,11 @@ class AuthAPI:
             self._change(kinds.AUTH_ROLE_GRANT_PERMISSION, call, raw, request)
 
     async def _grant_mixed(self, call: ServerCall, raw: bytes, request: Any) -> bytes:
-        """Grant a permission beside Go etcd members. The check must see the result of every earlier grant."""
+        """
+        Grant a role permission, unless Go etcd members of the cluster might store a different result.
+
+        This member first applies all committed entries, so that the check sees every earlier grant.
+        """
         if call.done:
             raise CancelledError
         await self._member.caught_up()
@@ -202,7 +206,7 @@ class AuthAPI:
         self._auth.check_root(caller)
 
     def _is_user(self, caller: Caller, request: Any) -> None:
-        """Require root unless callers ask about themselves."""
+        """Require the root role, unless the requested user is the caller."""
         if request.name != caller.name:
             self._auth.check_root(caller)
 

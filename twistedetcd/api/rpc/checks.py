@@ -53,11 +53,11 @@ def check_delete_range(request: DeleteRangeRequest) -> None:
 
 def check_txn(transaction: Transaction, operations_max: int) -> None:
     """
-    Check both branches, and the transactions nested in them.
+    Validate a transaction's success and failure branches, including nested transactions.
 
     Args:
         transaction: The parsed request.
-        operations_max: What is left of the budget, which is counted along a path of nested transactions.
+        operations_max: The part of ``--max-txn-ops`` that the enclosing transactions have not used.
 
     Raises:
         TooManyOpsError: The operation limit is exceeded.
@@ -103,7 +103,7 @@ def _check_operations(transaction: Transaction, operations_max: int) -> None:
 
 class _Writes:
     """
-    The keys that one branch puts and deletes, with the transactions nested in it.
+    The keys that one branch of a transaction puts and deletes, including its nested transactions.
 
     Branches are compared and joined at the cost of the smaller side, so that a transaction of many small
     ones, or a deep one, costs little more than its size.
@@ -118,7 +118,7 @@ class _Writes:
         self.puts_count += self.puts.add(key)
 
     def collides(self, later: _Writes) -> bool:
-        """Whether ``later`` puts a key that is put or deleted here."""
+        """Return whether the write set ``later`` puts a key that this write set puts or deletes."""
         few, many = (self, later) if self.puts_count < later.puts_count else (later, self)
         if any(key in many.puts for key in few.puts):
             return True

@@ -1,4 +1,4 @@
-"""v3electionpb.Election: the first candidate in a queue leads, and proclaims the value of its key."""
+"""The ``v3electionpb.Election`` gRPC service: the oldest candidate is the leader and publishes a value."""
 
 from __future__ import annotations
 

@@ -124,7 +124,7 @@ class KV:
         call.reply(response)
 
     def _caller(self, call: ServerCall, check: Check) -> Caller | None:
-        """Authorize a read after catching up. Return the caller, or fail the call and return ``None``."""
+        """Authorize a read and return its user; if permission is denied, fail the call and return `None`."""
         try:
             return self._access.check(call, check)
         except EtcdError as error:
@@ -210,7 +210,7 @@ class KV:
         return responses.txn_parts(self._header_of(view), succeeded, results)
 
     def compact(self, call: ServerCall, raw: bytes, request: CompactionRequest) -> None:
-        """Compact the history. A physical compaction responds once the deletions are on disk."""
+        """Compact the key-value store's revision history; with ``physical``, respond once that is on disk."""
         waiter: Any = call
         if request.physical:
             waiter = Callback(call, lambda response: self._when_gone(call, response))

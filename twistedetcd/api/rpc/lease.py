@@ -38,7 +38,7 @@ UNREAD_BYTES_MAX = 1024 * 1024  # a stream with more unread response bytes is cl
 TIME_TO_LIVE = "lease-ttl"
 """Peer RPC that forwards LeaseTimeToLive to the leader. Its response has no header."""
 STREAMS = "lease-keepalive"
-"""The kind under which `Streams` counts streams of renewals."""
+"""The stream kind under which the member counts open LeaseKeepAlive streams."""
 
 _KEYS = b"\x2a"  # LeaseTimeToLiveResponse 5
 _parse_keep_alive = LeaseKeepAliveRequest.FromString
@@ -84,7 +84,7 @@ class LeaseAPI:
         return _KeepAlive(call, self._member, self._access, asked is not None and asked.require_leader)
 
     def time_to_live(self, call: ServerCall, raw: bytes, request: Any) -> None:
-        """LeaseTimeToLive: asks the leader; -1 for a lease that does not exist."""
+        """Respond with a lease's remaining TTL as the leader reports it, or -1 if it does not exist."""
         if self._leases.here:
             self._leases.when_applied(
                 lambda: self._time_to_live(call, request), lambda error: refuse(call, error)
@@ -266,7 +266,7 @@ class _KeepAlive:
             self.end(UnreadResponsesError())
 
     def fail(self, code: Code, message: str) -> None:
-        """End the stream, as a renewal was refused."""
+        """End the keepalive stream with the error status of a rejected lease renewal."""
         self._call.fail(code, message)
         self._forget()
 

@@ -76,7 +76,7 @@ class Maintenance:
         call.reply(self._header() + response.SerializeToString())
 
     def hash(self, call: ServerCall, raw: bytes, request: Any) -> None:
-        """Hash all replicated state; see `hash_others`."""
+        """Handle the Hash RPC: respond with a checksum of the keys and all other replicated state."""
         member, header = self._member, self._header()
 
         def response(crc: int) -> bytes:

@@ -89,13 +89,13 @@ class Candidate:
                 self._waiting = None
 
     async def still_there(self) -> TxnResponse | None:
-        """Read the candidate's key; returns the response, or ``None`` if the candidate has lost its place."""
+        """Read the candidate's key and return the response, or `None` if it is no longer in the queue."""
         found = await self._local.get(RangeRequest(key=self.key))
         kvs = found.responses[0].response_range.kvs
         return found if kvs and kvs[0].create_revision == self.revision else None
 
     def cancel(self) -> None:
-        """Cancel the wait in `turn`."""
+        """Stop waiting for the lock or leadership, which makes `turn` raise ``CancelledError``."""
         self._cancelled = True
         if self._waiting is not None:
             self._waiting.cancel()

@@ -82,7 +82,7 @@ class RangeStreamAPI:
         return _piece(b"".join(responses.range_parts(header, [], False, count)))
 
     async def _read(self, call: LongRunningCall, caller: Caller | None, request: Any, work: Work[Any]) -> Any:
-        """Read in slices, then check that the caller still has permission to see the result."""
+        """Run a range read incrementally, then check that the caller still has permission for the range."""
         result = await self._member.read_slowly(work, [request], call.call)
         access = self._access
         if access.auth.enabled:
@@ -103,7 +103,7 @@ class RangeStreamAPI:
     def _some(
         self, start: bytes, end: bytes | None, revision: int, wanted: int
     ) -> Work[tuple[list[bytes], bytes | None]]:
-        """Return up to ``wanted`` records and the next key, if any."""
+        """Read up to ``wanted`` records of a range; return them and the key to continue from, if any."""
         records: list[bytes] = []
         pace, view = Pace(), self._member.store.read()
         try:

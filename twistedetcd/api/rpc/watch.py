@@ -92,7 +92,7 @@ class WatchAPI:
         return self.member.header.field(revision, self.member.applied_term)
 
     def told(self, batch: Batch) -> Told:
-        """Return the encoded responses for a batch, cached for other streams unless large."""
+        """Encode a batch of watch events, caching a small batch for reuse by other Watch streams."""
         told = self._told
         if told is None or told.batch is not batch:
             told = Told(self.header(batch.revision), batch)

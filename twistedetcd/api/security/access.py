@@ -46,7 +46,11 @@ class Access:
         self.may = Permissions(member.auth, member.leases.lessor)
 
     def check(self, call: ServerCall, check: Check) -> Caller:
-        """Return the authorized caller or raise `EtcdError`. The member must have caught up."""
+        """
+        Check an RPC's permissions and return its user, or raise `EtcdError`.
+
+        The member must already have applied all committed entries.
+        """
         caller = self._caller(call)
         check(caller)
         return caller
@@ -72,7 +76,11 @@ class Access:
             _go_on(caller, proceed, refused)
 
     def _admit_later(self, judged: _PendingCheck) -> None:
-        """Repeat the check after catching up. Without a leader, fail so that the client can fail over."""
+        """
+        Retry a denied permission check after applying all committed entries.
+
+        Without a leader, fail the call so that the client can try another member.
+        """
         try:
             self._member.require_leader()
             self._member.read(self._recheck, judged, None, for_learners=True)
@@ -88,11 +96,11 @@ class Access:
             _go_on(caller, judged.proceed, judged.refused)
 
     def for_users(self, call: ServerCall, proceed: Callable[[], None]) -> None:
-        """Run ``proceed`` if the caller is authenticated; see `Admit`."""
+        """Run ``proceed`` if the caller is authenticated or auth is disabled; otherwise fail the call."""
         self._admit_call(call, check_user, proceed)
 
     def for_root(self, call: ServerCall, proceed: Callable[[], None]) -> None:
-        """Run ``proceed`` if the caller has the root role; see `Admit`."""
+        """Run ``proceed`` if the caller has the root role or auth is disabled; otherwise fail the call."""
         self._admit_call(call, self.auth.check_root, proceed)
 
     def _admit_call(self, call: ServerCall, check: Check, proceed: Callable[[], None]) -> None:
@@ -182,7 +190,7 @@ def check_user(caller: Caller) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _PendingCheck:
-    """An authorization retry that waits for an empty linearizable read."""
+    """A denied permission check, to be retried once this member has applied all committed entries."""
 
     call: ServerCall
     check: Check
@@ -190,7 +198,7 @@ class _PendingCheck:
     refused: Callable[[EtcdError], None]
 
     def fail(self, code: Code, message: str) -> None:
-        """Reject the call because the member cannot catch up."""
+        """Reject the call because the wait for committed entries to be applied has failed."""
         self.refused(EtcdError.told(code, message))
 
 

@@ -45,12 +45,12 @@ class Passwords:
 
     def hash(self, password: str, call: ServerCall) -> Deferred[bytes]:
         """
-        Hash a password that came with a call.
+        Hash a client-supplied password with bcrypt, in the thread pool.
 
         Raises:
             PasswordTooLongError: It has more than `PASSWORD_BYTES_MAX`.
-            TooManyRequestsError: `WAITING_MAX` others wait already.
-            TimeoutError: The call was over before its turn came.
+            TooManyRequestsError: `WAITING_MAX` passwords are already queued.
+            TimeoutError: The call ended while its password was still queued.
         """
         return self._begin(lambda: self._hash(password.encode()), call)
 
@@ -59,8 +59,8 @@ class Passwords:
         Verify a password. A missing hash takes equally long, to prevent user enumeration.
 
         Raises:
-            TooManyRequestsError: `WAITING_MAX` others wait already.
-            TimeoutError: The call was over before its turn came.
+            TooManyRequestsError: `WAITING_MAX` passwords are already queued.
+            TimeoutError: The call ended while its password was still queued.
         """
         return self._begin(lambda: self._matches(password.encode()[:PASSWORD_BYTES_MAX], hashed), call)
 

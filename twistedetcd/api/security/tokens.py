@@ -37,7 +37,7 @@ class SimpleTokens:
     Opaque tokens that expire after ``ttl_seconds`` unused. ``draw`` must be cryptographically secure.
 
     A session is named by a random prefix and the index of its entry, and release 0.1.0 issues that name as
-    the token. etcd's token has the index before. Both forms are accepted.
+    the token. etcd's token has that index minus one. Both forms are accepted.
     """
 
     def __init__(

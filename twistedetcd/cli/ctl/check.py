@@ -123,7 +123,7 @@ async def _run_concurrently(clients: int, work: Callable[[], Awaitable[None]]) -
 
 
 async def _clean(ctl: Invocation, compacts: bool) -> None:
-    """Delete the test keys, then compact the history if ``compacts`` is true."""
+    """Delete the test keys, then compact the store if ``compacts`` is true."""
     channel = await ctl.channel()
     request = DeleteRangeRequest(**range_of(*prefix(os.fsencode(ctl.flags["prefix"]))))
     answer: Any = await channel.call("/etcdserverpb.KV/DeleteRange", request, CLEANUP_SECONDS)

@@ -151,7 +151,7 @@ async def _diff(invocation: Invocation) -> None:
 
 
 def _confirmation(invocation: Invocation, plan: RevertPlan) -> str:
-    """Return the command that executes a plan on the same cluster, without any password."""
+    """Return the ``revert --yes`` command line that executes a previewed revert, omitting passwords."""
     words = [invocation.program]
     for name, value in invocation.given.items():
         if name in invocation.settings and name not in _SECRETS:

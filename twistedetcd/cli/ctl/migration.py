@@ -30,7 +30,7 @@ _OLD_RELEASE = "0.1.0"
 
 @dataclass
 class Surveyed:
-    """What a member reports about itself. The implementation is empty if it was not reached."""
+    """A member's state as seen by ``check migration``; ``implementation`` is empty if it is unreachable."""
 
     id: int
     name: str
@@ -43,7 +43,7 @@ class Surveyed:
 
 @dataclass
 class Survey:
-    """The state of a cluster, as far as a migration depends on it."""
+    """The cluster state that ``check migration`` collects to decide whether a migration is safe."""
 
     members: list[Surveyed] = field(default_factory=list)
     cluster_version: str = ""
@@ -82,7 +82,7 @@ async def _check_migration(ctl: Invocation) -> None:
 
 
 def _identify(ctl: Invocation, survey: Survey, member: Surveyed, urls: Sequence[str]) -> None:
-    """Read a member's HTTP endpoints, which learners serve too, from the first URL that works."""
+    """Identify a member's implementation over HTTP, which learners serve too, trying each URL in turn."""
     problem = "has not started: start it or remove it"
     for url in urls:
         try:
@@ -172,7 +172,7 @@ async def _check_auth(ctl: Invocation, survey: Survey) -> None:
 
 
 def unsupported(survey: Survey, target: str) -> Iterator[str]:
-    """Yield what rules out a mixed cluster on the way to ``target``."""
+    """Yield a message for each problem that prevents a rolling migration to the ``target`` server."""
     for member in survey.members:
         if member.implementation == ETCD and _series(member.version) not in TESTED_PATCH:
             yield f"member {member.name} runs etcd {member.version}; supported: {', '.join(TESTED_PATCH)}"
@@ -195,7 +195,7 @@ def _untested(survey: Survey) -> Iterator[str]:
 
 
 def next_step(survey: Survey, target: str, program: str) -> str:
-    """Return the instructions that take a healthy cluster one step closer to ``target``."""
+    """Return instructions for the next step in migrating a healthy cluster to the ``target`` server."""
 
     def step(text: str, *commands: str) -> str:
         return "\n".join([text, *(f"  {program} {command}" for command in commands)])

@@ -48,7 +48,12 @@ class _Destination:
         return self._target + key[len(self._source) :]
 
     async def write(self, changes: Sequence[RequestOp], is_revision: bool = False) -> None:
-        """Write changes in transactions within the limit.  Without one, only a revision is batched."""
+        """
+        Write changes to the destination cluster, in transactions of at most ``operations_max`` operations.
+
+        With no limit, each change gets its own transaction, unless ``is_revision`` says that they belong to
+        one source revision.
+        """
         size = self._operations_max or (len(changes) if is_revision else 1)
         for at in range(0, len(changes), size):
             part = changes[at : at + size]

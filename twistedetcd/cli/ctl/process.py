@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class Process:
-    """The production `twistedetcd.cli.ctl.invocation.Outside`.  Imports are lazy to keep startup fast."""
+    """A command's access to the real reactor, network, signals and stdin. Lazy imports keep startup fast."""
 
     _is_logging = False
 

@@ -35,7 +35,7 @@ _MILLISECOND = timedelta(milliseconds=1)
 
 
 class Range(NamedTuple):
-    """A span of a timeline in which every revision can be restored."""
+    """A contiguous range of revisions that can all be restored from one member's backups."""
 
     cluster: str
     member: str
@@ -48,7 +48,7 @@ class Range(NamedTuple):
 
 
 def parse_goal(text: str) -> Goal:
-    """Parse the value of ``--to``."""
+    """Parse ``--to``, the point in a backup's history to restore."""
     if not text:
         return Goal()
     moment, now = parse_moment(text, "to"), datetime.now(UTC)
@@ -82,7 +82,7 @@ class Backups:
             raise BackupError(f"{source} has no timeline {timeline}, only {_ids(found)}")
 
     def ranges(self) -> Iterator[Range]:
-        """Yield the restorable ranges, judging by file names and the last segment of each."""
+        """Yield the restorable revision ranges, reading only file names and each range's last log segment."""
         for timeline in self._timelines:
             cluster, member = ["-", "-", *timeline.directory.split("/")[:-2]][-2:]
             snapshots = [one for one in timeline.snapshots if one.name in timeline.names]
@@ -98,7 +98,7 @@ class Backups:
                 del snapshots[: len(covered)]
 
     def _end(self, timeline: Timeline, start: SnapshotFile) -> tuple[int, int, int]:
-        """Return the index, revision and time at which the chain of a snapshot ends."""
+        """Return the last index, revision and time that a snapshot and its later log segments can restore."""
         for file in reversed(timeline.chain(start.last)):
             try:
                 segment = timeline.read_segment(file)
@@ -141,7 +141,7 @@ class Backups:
         return f"timeline {timeline.id}: replayed revisions {span}, hash {hashes[0]}"
 
     def restore(self, goal: Goal, wanted: Restoration) -> None:
-        """Create a member of a new cluster with the state at ``goal``."""
+        """Restore the backup up to the point ``goal`` into a data directory for a member of a new cluster."""
         membership_of(wanted)  # Bad flags are reported before the download.
         timeline, starts = self._plan(goal)
         with new_member(wanted.data_dir, wanted.wal_dir) as member:
@@ -154,7 +154,7 @@ class Backups:
         self._restored(replay, wanted.data_dir)
 
     def export(self, goal: Goal, output: str, check: bool) -> None:
-        """Write the state at ``goal`` to a new snapshot file."""
+        """Restore the backup up to the point ``goal`` into a new snapshot file."""
         timeline, starts = self._plan(goal)
         parent = os.path.dirname(os.path.abspath(output))
         check_there(parent)

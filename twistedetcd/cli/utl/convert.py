@@ -54,7 +54,11 @@ def convert(data_dir: str, old: str, new: str) -> None:
 
 
 def current_store(data_dir: str, expected: str, advice: str) -> tuple[str, Used]:
-    """Like `own_store`, but also raise `MemberError` if ``expected`` names a different backend."""
+    """
+    Return a database's directory and backend.
+
+    Raise `MemberError` if Go etcd wrote the database, or if ``expected`` names a different backend.
+    """
     directory, used = own_store(data_dir, advice)
     if expected and expected != used.name:
         raise MemberError(f"the database in {directory} uses the backend {used.name}, not {expected}")
@@ -117,7 +121,7 @@ def import_member(
         source: etcd's data directory, which is not modified.
         data_dir: The data directory to create.
         spec: The backend, in the syntax of ``--backend``.
-        progress: See `Progress`.
+        progress: Called with the completed fraction, from 0 to 1.
         source_wal_dir: etcd's separate WAL directory; empty for the default.
         wal_dir: The separate WAL directory to create; empty for the default.
 
@@ -146,12 +150,12 @@ def _etcd_stopped(store: str) -> AbstractContextManager[None]:
 
 def export(data_dir: str, target: str, progress: Progress) -> int:
     """
-    Write a snapshot of a stopped member, for ``etcdutl snapshot restore`` or ours.
+    Write a snapshot of a stopped member, which both ``etcdutl`` and ``twistedetcdutl`` can restore.
 
     Args:
         data_dir: The member's data directory.
         target: The snapshot file to create.
-        progress: See `Progress`.
+        progress: Called with the completed fraction, from 0 to 1.
 
     Returns:
         The raft index of the last entry applied to the snapshot.

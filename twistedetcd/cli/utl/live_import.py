@@ -149,7 +149,7 @@ class Source:
         return batches(blockingCallFromThread(self._reactor, start, self._connected()))
 
     def watch(self, start: int, polls: bool = False) -> Iterator[list[WatchResponse]]:
-        """Watch all keys from revision ``start``; see `stream`."""
+        """Watch all keys from revision ``start``, and return the responses in batches."""
         create = WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=start)
         return self.stream("Watch/Watch", WatchRequest(create_request=create), polls)
 

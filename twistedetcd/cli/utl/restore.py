@@ -76,7 +76,7 @@ def restore(
     Args:
         path: The snapshot file.
         wanted: The new member's settings.
-        progress: See `Progress`.
+        progress: Called with the completed fraction, from 0 to 1.
         then: Called with the backend after the snapshot is copied, to write further data.
 
     Raises:
@@ -100,7 +100,7 @@ def membership_of(wanted: Restoration) -> JoinInfo:
 def restore_into(
     member: NewMember, path: str, wanted: Restoration, progress: Progress, then: Callable[[IBackend], None]
 ) -> None:
-    """Restore a snapshot into a staged member; the other arguments are those of `restore`."""
+    """Restore a snapshot into a new member's staging directory. `restore` documents the arguments."""
     membership = membership_of(wanted)
     if not wanted.skip_hash_check:
         check_digest(path)

@@ -122,7 +122,7 @@ def _not_empty(flag: str, given: str) -> MemberError:
 
 
 def _discard_wal(directory: Path) -> None:
-    """Remove a WAL only if it still has the marker, which means that no member has opened it."""
+    """Remove the WAL of an unfinished restore, if its staging marker shows that no member has opened it."""
     marker = directory / STAGING_MARKER
     if marker.exists():
         for path in {*directory.glob("*.wal"), *directory.glob("*.tmp")} - {marker}:

@@ -39,7 +39,7 @@ def convert_to_etcd(data_dir: str, wal_dir: str, old: str, progress: Progress) -
         data_dir: The data directory of a stopped member.
         wal_dir: Its separate WAL directory; empty for the default.
         old: The expected current backend; empty to accept any.
-        progress: See `Progress`.
+        progress: Called with the completed fraction, from 0 to 1.
 
     Returns:
         The cluster version, such as ``3.6``; empty if there is none yet.

@@ -18,7 +18,11 @@ USAGE_SECONDS = 300.0
 
 
 class InspectionClient(AdminClient):
-    """A base of `EtcdClient`.  With Go etcd, times, `usage` and `top` are not available."""
+    """
+    The methods of `EtcdClient` for key history, reverting, space usage and client load.
+
+    Go etcd servers do not support timestamps, `usage` or `top`.
+    """
 
     def history(self, key: str | bytes, end: str | bytes | None = None) -> Deferred[list[Change]]:
         """Return the retained changes of a key, or of the range [``key``, ``end``), oldest first."""

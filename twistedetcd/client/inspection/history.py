@@ -1,4 +1,4 @@
-"""Reads the past of a key range.  Everything except times uses only etcd's API."""
+"""Reads and compares past revisions of a key range. Only timestamps need a twistedetcd server."""
 
 from __future__ import annotations
 
@@ -23,7 +23,11 @@ PAGE_KEYS_MAX = 25_000
 TIMES_PER_CALL = 5000
 POLL_SECONDS = 0.02
 ETCD_POLL_SECONDS = 1.0
-"""Older etcd releases report progress even for a watch that is behind, so only a quiet watch is asked."""
+"""
+How long a watch on Go etcd must be silent before a progress notification is requested.
+
+Older etcd releases report progress even for a watch that is behind.
+"""
 
 Moment: TypeAlias = int | timedelta | datetime
 """A revision, an age by the member's clock, or a time.  A naive ``datetime`` is local time."""
@@ -40,7 +44,11 @@ class Change(NamedTuple):
 
 
 class Difference(NamedTuple):
-    """A key whose value or lease differs between two states.  It is ``None`` where it does not exist."""
+    """
+    A key whose value or lease differs between two revisions.
+
+    ``before`` or ``after`` is `None` if the key does not exist at that revision.
+    """
 
     key: bytes
     before: KeyValue | None
@@ -48,7 +56,7 @@ class Difference(NamedTuple):
 
     @property
     def kind(self) -> Literal["added", "changed", "deleted"]:
-        """What happens to the key from ``before`` to ``after``."""
+        """Whether the key was added, changed or deleted between the two revisions."""
         return "added" if self.before is None else "deleted" if self.after is None else "changed"
 
 
@@ -98,7 +106,7 @@ class KeyHistory:
         return low
 
     async def resolve(self, moment: Moment | None) -> int:
-        """Return the revision of a moment, or the current one for ``None``."""
+        """Convert a revision, age or timestamp to a revision; `None` means the current revision."""
         if moment is None:
             return await self._current()
         if isinstance(moment, timedelta):
@@ -145,7 +153,7 @@ class KeyHistory:
             request.limit = max(1, min(fitting, 16 * request.limit, PAGE_KEYS_MAX))
 
     async def diff(self, since: Moment | None, to: Moment | None) -> Diff:
-        """Compare the range at two moments by merging two sorted scans."""
+        """Compare the key range at two revisions or times, by merging two sorted scans."""
         diff = Diff(await self.resolve(since), await self.resolve(to), [])
         olds, news = self._scan(diff.since), self._scan(diff.to)
         old, new = await anext(olds, None), await anext(news, None)

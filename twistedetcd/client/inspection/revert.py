@@ -59,7 +59,7 @@ class RevertResult:
 
 
 async def make_plan(history: KeyHistory, to: Moment, unchanged_since: int) -> RevertPlan:
-    """Compare the current state with the one at ``to``.  Keys that are already restored need no write."""
+    """Plan the writes that revert a key range to its state at ``to``, omitting keys that already match."""
     current, target, differences = await history.diff(None, to)
     plan = RevertPlan(target, unchanged_since or current)
     changed = set()
@@ -84,7 +84,7 @@ async def make_plan(history: KeyHistory, to: Moment, unchanged_since: int) -> Re
 async def apply_plan(
     client: AdminClient, plan: RevertPlan, progress: Callable[[int], object] | None
 ) -> RevertResult:
-    """Make a plan's writes, one batch at a time."""
+    """Execute the writes of a revert plan, one batch at a time."""
     result, handled = RevertResult(list(plan.conflicts), list(plan.expired)), 0
     for batch in _batches(plan.writes):
         await _write(client, batch, result)

@@ -134,7 +134,7 @@ class PeerConnection(TwistedProtocol):
 
     @property
     def is_member(self) -> bool:
-        """Whether the peer port must not evict this connection."""
+        """Whether the remote end has completed the peer handshake, which exempts it from eviction."""
         return self.open
 
     @property
@@ -301,7 +301,7 @@ class PeerConnection(TwistedProtocol):
             self.owner.ready(self)
 
     def stopProducing(self) -> None:
-        """The transport is closing; `connectionLost` follows."""
+        """Do nothing: the transport is closing, and `connectionLost` cleans up."""
 
     def when_lost(self) -> Deferred[None]:
         """Return a Deferred that fires once the connection is closed."""

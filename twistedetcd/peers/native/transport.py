@@ -431,7 +431,7 @@ class PeerTransport(Owner):
             self._port.refused(connection.transport.getPeer(), why.text)
 
     def _established(self, peer: Peer) -> None:
-        """Update a peer after a connection with it was opened."""
+        """Log a new connection with a peer, and update whether the peer is active."""
         number = f"{peer.member:x}"
         log_event(
             self._log.info, "established TCP streaming connection with remote peer", remote_peer_id=number
@@ -440,7 +440,7 @@ class PeerTransport(Owner):
             log_event(self._log.info, "peer became active", peer_id=number)
 
     def _disconnected(self, peer: Peer, why: Refused | Failure) -> None:
-        """Update a peer after a connection with it was lost."""
+        """Log a lost connection with a peer, and update whether the peer is active."""
         number, error = f"{peer.member:x}", _text(why)
         if isinstance(why, Refused) and why.word in (BROKEN, UNREADABLE):
             peer.broke_off()

@@ -188,7 +188,7 @@ class PeerClient:
         return self.urls[self._failures % len(self.urls)]
 
     def failed(self, url: str) -> None:
-        """Move past a URL that did not work."""
+        """Record that ``url`` failed, so that the next connection tries the peer's next URL."""
         self._failures += url == self.url
 
     async def request(self, request: Request, timeout_seconds: float = inf) -> Response:

@@ -18,7 +18,7 @@ _Parser = Generator[int, bytes, Message | None]
 
 
 class Stream(Enum):
-    """A kind of stream; the value is its name in the request path."""
+    """The type of an etcd Raft message stream; the value is its name in the request path."""
 
     MESSAGE = "message"
     APPEND = "msgapp"

@@ -176,4 +176,4 @@ class HTTPConnection(Protocol):
             self.on_drained()
 
     def stopProducing(self) -> None:
-        """The transport is closing; ``connectionLost`` follows."""
+        """Do nothing: the transport is closing, and ``connectionLost`` cleans up."""

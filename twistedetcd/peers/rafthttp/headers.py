@@ -31,7 +31,7 @@ class RejectedError(Exception):
 
 
 class Advertised(NamedTuple):
-    """What a member reports about itself, apart from its IDs."""
+    """The version, peer URLs and protocol support that a member reports to its peers in HTTP headers."""
 
     version: str
     urls: Sequence[str]
@@ -50,7 +50,7 @@ class Advertised(NamedTuple):
 
 
 def speaks_native(headers: Headers) -> bool:
-    """Return whether the author of ``headers`` offers twistedetcd's own protocol."""
+    """Return whether a peer's HTTP headers advertise support for twistedetcd's native peer protocol."""
     return _NATIVE in headers.get(PROTOCOLS, "").split()
 
 

@@ -47,7 +47,7 @@ _log = Logger()
 
 
 class Context(NamedTuple):
-    """What all peers of a transport share."""
+    """The clock, dialer, limits and callbacks that a transport shares with all of its ``Peer`` objects."""
 
     clock: IReactorTime
     receiver: IRaftReceiver
@@ -59,7 +59,7 @@ class Context(NamedTuple):
     native_seen: Callable[[int], None]
     """Reports a peer that refuses streams and may speak the native protocol instead."""
     expelled: set[int]
-    """The senders whose messages the receiver has refused as removed."""
+    """The IDs of peers whose messages were rejected because they were removed from the cluster."""
 
 
 class Peer(PeerTraffic):
@@ -106,7 +106,7 @@ class Peer(PeerTraffic):
             task.cancel()
 
     def _start(self, work: Coroutine[Any, Any, _T]) -> Deferred[_T]:
-        """Run a coroutine that `stop` cancels."""
+        """Run a background coroutine that is cancelled when this peer is stopped."""
 
         def forget(result: Any) -> Any:
             del self._tasks[task]
@@ -138,7 +138,7 @@ class Peer(PeerTraffic):
             await self._back_off(stream, delay - AGAIN_SECONDS)
 
     async def _back_off(self, stream: Stream, seconds: float) -> None:
-        """Wait before redialing; `attach` ends the wait early."""
+        """Wait before redialing the peer; the wait ends early if the peer requests a stream."""
         self._backoffs[stream] = backoff = Deferred[None]()
         timer = self._context.clock.callLater(seconds, backoff.callback, None)
         try:
@@ -170,7 +170,7 @@ class Peer(PeerTraffic):
         raise UnreachedError(response.describe() if is_rafthttp else "peer does not serve etcd's protocol")
 
     async def _read(self, connection: ClientConnection) -> None:
-        """Count a stream towards the peer's activity until it closes."""
+        """Track an incoming Raft stream until it closes. The peer is active while both streams are open."""
         self._readers.add(connection)
         if self.set_active(len(self._readers) == len(Stream), self._context.clock.seconds()):
             self._log_once(_log.info, "peer became active", peer_id=self._name)
@@ -273,7 +273,7 @@ class Peer(PeerTraffic):
 
     @property
     def takes_snapshot(self) -> bool:
-        """Whether `send_snapshot` may be called."""
+        """Whether a snapshot can be sent: the peer is a cluster member and no upload is in progress."""
         return self.is_added and self._upload is None
 
     def send_snapshot(self, message: Message, image: IImage) -> None:

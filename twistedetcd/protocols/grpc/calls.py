@@ -53,7 +53,7 @@ class Client(Protocol):
 
     @property
     def common_name(self) -> str | None:
-        """The common name in its verified certificate, if it presented one."""
+        """The common name in the client's verified TLS certificate, if it presented one."""
 
     @property
     def peer(self) -> object:
@@ -67,7 +67,11 @@ class Backlog(Protocol):
 
 
 class ServerCall(Protocol):
-    """A call as its handler sees it, whichever transport carries it. `Call` documents the members in full."""
+    """
+    The interface through which a handler responds to an RPC, whichever transport carries the RPC.
+
+    `Call`, the HTTP/2 implementation, documents the attributes and methods in full.
+    """
 
     request: Request
     done: bool
@@ -152,7 +156,7 @@ class Request(NamedTuple):
 
 
 class Call(Stream):
-    """One call in progress."""
+    """The server side of one gRPC call on an HTTP/2 stream."""
 
     request: Request
     varied: float | Refusal | None  # the timeout in seconds
@@ -295,7 +299,7 @@ class Call(Stream):
         End a response stream with status OK.
 
         Raises:
-            ValueError: As for `set_metadata`.
+            ValueError: The trailing metadata is invalid or too large.
         """
         if not self.done:
             custom = encode(list(checked_metadata(trailers))) if trailers else b""
@@ -308,7 +312,7 @@ class Call(Stream):
         End the call with a status that is not OK.
 
         Raises:
-            ValueError: As for `set_metadata`.
+            ValueError: The trailing metadata is invalid or too large.
         """
         if not self.done:
             self.request.calls.refused[code] += 1

@@ -71,7 +71,7 @@ UNATTRIBUTED = Traffic(is_stale=True)
 
 
 def unattributed(call: ServerCall) -> Traffic:
-    """The `TrafficOf` of a server that does not count by client."""
+    """Return one shared set of traffic counters for every call, when clients are not tracked separately."""
     return UNATTRIBUTED
 
 
@@ -102,7 +102,7 @@ class CallCounters:
         self.in_progress: list[Callable[[], Iterable[Call]]] = []
 
     def calls(self, request: Request) -> Calls:
-        """Return the counts that the calls with this request belong to."""
+        """Return the call counters for a request's metric label, creating them on first use."""
         label = self._label(request)
         if label is None or (label not in self._calls and len(self._calls) >= LABELS_MAX):
             return UNCOUNTED

@@ -83,7 +83,7 @@ def streaming(
 
 
 class _HandlerStream:
-    """The `Receiver` of a streaming call: an iterator for the handler, a pump for what it yields."""
+    """Feeds a streaming call's requests to an async generator, and sends the responses that it yields."""
 
     def __init__(
         self,

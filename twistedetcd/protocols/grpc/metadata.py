@@ -35,7 +35,7 @@ def percent_encoded(message: str) -> bytes:
 
 
 def text(value: bytes) -> str:
-    """A header's value, to be quoted in a status message."""
+    """Decode a header value for inclusion in a gRPC status message."""
     return value.decode("utf-8", "surrogateescape")
 
 

@@ -18,7 +18,7 @@ from twistedetcd.protocols.grpc.metadata import binary_problem, is_grpc, text, t
 from twistedetcd.protocols.http2.hpack import Header
 
 TIMEOUT = b"grpc-timeout"
-"""The field whose value differs from call to call."""
+"""The name of the gRPC timeout header, whose value differs from call to call."""
 
 _IDENTITY = b"identity"
 _UNSUPPORTED_MEDIA_TYPE = b"415"

@@ -48,17 +48,17 @@ _OPENED, _WHOLE, _DATA, _ENDED, _RESET, _WRITABLE, _ = EventKind
 
 class Connection:
     """
-    One client's connection.
+    The server-side gRPC state of one client connection.
 
     Args:
         methods: The methods that are served, by path.
         wake: Called when output first becomes available after `taken`.
         message_bytes_max: Largest request message, before and after decompression.
-        max_concurrent_streams: As for `ServerConnection`.
+        max_concurrent_streams: The HTTP/2 stream limit to advertise and enforce.
         terms: Converts a request's metadata for the handlers, as ``request.terms``.
         failed: Called in the ``except`` clause when the handler of a unary call raised; the call fails with
             INTERNAL.  If omitted, the exception propagates from `receive`.
-        pings: As for `ServerConnection`.
+        pings: Enforces the client's ping rate; `None` for no limit.
         counters: Counts the calls.
     """
 
@@ -104,11 +104,11 @@ class Connection:
         self._partial_bytes = 0
 
     def unread_bytes(self) -> int:
-        """Return the response bytes buffered by flow control, the output queue and the owner."""
+        """Return the unsent response bytes: blocked by flow control, queued, or awaiting the transport."""
         return self.http2.waiting_bytes + self.http2.out_bytes + self.held_bytes
 
     def overloaded(self) -> bool:
-        """Return whether the buffered responses, excluding paced ones, exceed `unread_bytes_max`."""
+        """Return whether the responses buffered without backpressure exceed `unread_bytes_max`."""
         self._overloaded = self.unread_bytes() - self.http2.paced_bytes > self.unread_bytes_max
         return self._overloaded
 
@@ -117,7 +117,7 @@ class Connection:
         return call is self._resumed or (not self.postponed and self.unread_bytes() <= self.unread_bytes_max)
 
     def postpone(self, call: Call) -> bool:
-        """Queue a read for `resume`; return false if the queue is full."""
+        """Queue a read RPC until buffer space is free for its response; return false if the queue is full."""
         if len(self.postponed) >= POSTPONED_MAX:
             return False
         self.postponed[call] = None

@@ -29,7 +29,7 @@ class Repeat(NamedTuple):
 
     body_bytes: int
     fields: bytes
-    """The encoded response headers that are the same for every such request."""
+    """The encoded response headers shared by all requests that match this cache entry."""
     serve: Serve
 
 

@@ -343,7 +343,7 @@ class Channel(HTTPChannel):
             self._schedule_backlog()
 
     def setLineMode(self, extra: bytes = b"") -> None:
-        """Take back the input after a finished request, which `twisted.web` would parse at once."""
+        """Move pipelined input to the backlog after a request, so `twisted.web` does not parse it yet."""
         super().setLineMode()
         self._given_bytes = 0
         self._backlog = extra + self.clearLineBuffer() + self._backlog

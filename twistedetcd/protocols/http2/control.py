@@ -60,10 +60,12 @@ _HANDLERS = (  # by frame type
 
 class Control(Sender):
     """
-    The base of both connection classes, which add the parsing loop, DATA frames and header decoding.
+    The shared base of the HTTP/2 client and server connections: frame dispatch and control frames.
+
+    Subclasses add the parsing loop, DATA frames and header decoding.
 
     Args:
-        streams_max: See `Sender`.
+        streams_max: The maximum number of concurrent streams.
         pings: Enforces the peer's ping rate; ``None`` for no limit.
     """
 

@@ -60,16 +60,16 @@ class RequestReader:
         self._interpret_varying = interpret_varying
 
     def request(self, stream_id: int, block: bytes) -> tuple[Any, Extra | None]:
-        """Return a block's request from the cache, or else decode it with `read`."""
+        """Return the parsed request for an HPACK header block, decoding the block on a cache miss."""
         request = self.by_block.get(block)
         return self.read(stream_id, block) if request is None else (request, self.extras.get(block))
 
     def read(self, stream_id: int, block: bytes) -> tuple[Any, Extra | None]:
         """
-        Decode a block that is not in ``by_block``.
+        Decode and validate an HPACK header block that is not cached.
 
         Returns:
-            The request, and its `Extra` if it has one.
+            The request, and a tuple of its content-length and per-call header value if it has either.
 
         Raises:
             ConnectionFaultError: The block cannot be decoded.
@@ -115,7 +115,11 @@ class RequestReader:
         return self._decode(stream_id, block)
 
     def _cut_varying(self, headers: list[Header]) -> bytes | None:
-        """Remove and return the varying header; leave it for validation to reject if it is misplaced."""
+        """
+        Remove and return the per-call header, such as ``grpc-timeout``, which would defeat caching.
+
+        A misplaced one is left in the list for validation to reject.
+        """
         varying = self._varying
         at = len(headers)
         while at:  # most clients send it near the end

@@ -222,7 +222,7 @@ class Sender:
         self._held = True
 
     def release(self) -> list[Event]:
-        """Resume sending after `hold` or `TURN_BYTES_MAX`, and return the WRITABLE events."""
+        """Resume sending data paused by backpressure or the per-turn limit; return the WRITABLE events."""
         events: list[Event] = []
         self._held = False
         self._resume_all(events)

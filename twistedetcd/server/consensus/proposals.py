@@ -63,7 +63,7 @@ class Proposals:
         self.applied_term = 0
         self._term = 0
         self._orphans: list[Proposal] = []
-        """The requests that raft took before ``_term`` began."""
+        """The pending requests that were proposed in an earlier raft term."""
         self._orphans_until = inf
         self._changes: list[ConfChange] = []
         self._by_identity: dict[int, Proposal] = {}

@@ -50,14 +50,14 @@ class Peers(Protocol):
 
     @property
     def shipping(self) -> bool:
-        """Whether a snapshot is being sent, or has just arrived: its receiver needs the entries after it."""
+        """Whether a follower is receiving or has just received a snapshot, and needs the later entries."""
 
     def save_snapshot(self, snapshot: Snapshot) -> Deferred[None]:
         """Save a received snapshot; fires once it is durable."""
 
     def install(self, snapshot: Snapshot) -> Deferred[None]:
         """
-        Replace the store by the snapshot's; no entry is applied before that is done.
+        Replace the store with a received snapshot; no entry is applied until that is done.
 
         Then `RaftNode.applied_to` is called.  After a failure the member must stop.
         """
@@ -205,7 +205,7 @@ class RaftNode:
         self.flush()
 
     def hasten_election(self) -> None:
-        """Skip all but two ticks of the election timeout; its random part stays."""
+        """Advance the election timer so that only two ticks and the random jitter remain."""
         for _ in range(self._raft.config.election_ticks - 2):
             self._raft.tick()
         self.flush()
@@ -577,12 +577,16 @@ def _has_changes(entries: Sequence[Entry]) -> bool:
 
 
 def _was_saved(committed: Sequence[Entry], entries: Sequence[Entry]) -> bool:
-    """Whether the committed entries come before those being saved, and change no membership."""
+    """Return whether the ``committed`` entries are already in the WAL and include no membership change."""
     is_before = not entries or not committed or committed[-1].index < entries[0].index
     return is_before and not _has_changes(committed)
 
 
 def _may_wait(ready: Ready) -> bool:
-    """Whether a leader's messages only say that one entry is committed, and can wait until it is applied."""
+    """
+    Return whether a leader may delay a Ready's messages until it has applied the committed entry.
+
+    This requires nothing to fsync, at most one committed entry, and no membership change.
+    """
     committed = ready.committed
     return not (ready.entries or ready.must_sync or len(committed) > 1 or _has_changes(committed))

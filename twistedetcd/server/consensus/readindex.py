@@ -25,7 +25,11 @@ Execute = Callable[[Any, Any], None]
 
 
 def when_confirmed(call: Any, callback: Callable[[], None]) -> None:
-    """Run ``callback`` as a read that waits only for a quorum to confirm leadership, not for applying."""
+    """
+    Run ``callback``. A read with this handler waits only for a quorum to confirm leadership.
+
+    Other reads also wait until the committed entries are applied.
+    """
     callback()
 
 

@@ -34,7 +34,7 @@ LEARN_SECONDS = 2.0
 CAPABILITIES = "capabilities"
 """The peer RPC that returns a member's capabilities, separated by spaces."""
 ETCD = "etcd"
-"""The reply that the transport gives on behalf of a Go etcd member."""
+"""The capabilities response that the peer transport substitutes for a Go etcd member."""
 
 _OURS = frozenset({*kinds.SUPPORTED_KINDS, kinds.ALARM_CHANGE, kinds.ETCD_TOKENS})
 _OF_ETCD = _OURS - {kinds.APPLIERS_SET} | {ETCD}
@@ -45,7 +45,7 @@ _EARLIER = "runs an earlier release, which cannot apply this request: upgrade al
 
 
 class SavedReplies(NamedTuple):
-    """Member-local storage for the replies: one line per member, its id in hex and then its capabilities."""
+    """Local storage for the peers' reported capabilities: one line each, starting with the id in hex."""
 
     content: bytes = b""
     """The capability replies that were saved before this member started."""
@@ -77,7 +77,7 @@ class Capabilities:
         self._save = saved.save
         self._known: dict[int, frozenset[str]] = {}
         self._asked_on: dict[int, float | None] = {}
-        """For each member, when the connection was made on which it last replied."""
+        """For each member, the start time of the connection on which it last reported capabilities."""
         self._asking: set[tuple[int, float | None]] = set()
         self._timer: IDelayedCall | None = None
         self.on_reply: list[Callable[[int], None]] = []
@@ -91,7 +91,7 @@ class Capabilities:
         peers.answers[CAPABILITIES] = lambda body: succeed(ours)
 
     def learn(self) -> None:
-        """Ask members of an unknown or older release, now and at intervals, until there are none."""
+        """Poll the capabilities of members whose release is unknown or older, until all are up to date."""
         self.stop()
         if outdated := [member for member in self._cluster.members if not self._is_current(member)]:
             self._timer = self._clock.callLater(LEARN_SECONDS, self.learn)
@@ -131,7 +131,7 @@ class Capabilities:
                     raise NotCapableError(f"{_described(member)} {_EARLIER}")
 
     async def is_lacking(self, capability: str) -> bool:
-        """Return whether a member is known to lack a capability. Asks only those that have reconnected."""
+        """Return whether any peer is known to lack a capability, first querying reconnected peers."""
         others = [member for member in self._cluster.members if member.id != self._id]
         await DeferredList([self._ask(one.id) for one in others if self._has_reconnected(one.id)])
         return any(capability not in self._known.get(member.id, _OURS) for member in others)
@@ -142,7 +142,11 @@ class Capabilities:
         return None if known is None else ETCD in known
 
     def refresh(self, member: int) -> None:
-        """Ask a member again, unless it has replied on its current connection: it may have been swapped."""
+        """
+        Query a member's capabilities, unless it has reported them on its current connection.
+
+        A member that has reconnected may be running different software.
+        """
         connection = member, self._peers.active_since(member)
         if connection[1] is None:
             self._ask(member)

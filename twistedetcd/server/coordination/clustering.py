@@ -132,7 +132,7 @@ class Clustering:
         return self._node.raft.lead
 
     def start(self) -> None:
-        """Connect to the other members and publish this one, before the raft node starts."""
+        """Connect to the peers and propose this member's name and client URLs, before raft starts."""
         self.peers.start(self._node)
         self.members_changed()
         self._publishing.start()
@@ -210,7 +210,11 @@ class Clustering:
     # Members.
 
     def ready(self) -> None:
-        """Log the publication even if a restart needed none, because supervisors wait for that line."""
+        """
+        Log that this member's name and client URLs are published, even if a restart left them unchanged.
+
+        Some process supervisors treat this etcd log message as the readiness signal.
+        """
         self._publishing.log_published()
 
     def missing(self) -> str:

@@ -25,7 +25,7 @@ class EtcdMembers:
     Tracks which members are, or may be, Go etcd.
 
     Attributes:
-        present: Whether there is such a member. Cached, because every transaction consults it.
+        present: Whether any member may be Go etcd. Cached, because every transaction checks it.
     """
 
     _log = Logger()
@@ -44,7 +44,7 @@ class EtcdMembers:
 
     def includes(self, member: Member) -> bool:
         """
-        Return whether a member must be treated as etcd.
+        Return whether a member runs Go etcd, or must be assumed to because it has never replied.
 
         One that never started will get a snapshot, so it counts only if nothing can commit without it.
         """
@@ -57,7 +57,7 @@ class EtcdMembers:
         return has_started(member) or len(voters & self._peers.connected()) < quorum(len(voters))
 
     def reject(self, reason: str) -> None:
-        """Raise `NotCapableError` if a member may be etcd; ``reason`` says what etcd would do."""
+        """Raise `NotCapableError` if any member may run Go etcd; ``reason`` describes the hazard."""
         for member in filter(self.includes, self._cluster.members):
             runs = "runs" if self._capabilities.is_etcd(member.id) else "has never been reached and may run"
             raise NotCapableError(
@@ -65,7 +65,7 @@ class EtcdMembers:
             )
 
     def update(self) -> None:
-        """Recompute `present` and the members that are excluded from replication."""
+        """Recompute whether any member may run Go etcd, and which members must get no raft messages."""
         members, appliers = self._cluster.members, self._cluster.appliers
         self.present = any(map(self.includes, members))
         excluded = {member.id for member in members if appliers and self._capabilities.is_etcd(member.id)}

@@ -44,7 +44,7 @@ CONTEXT_BYTES_MAX = 64 * 1024  # size of an encoded member, mostly its peer URLs
 PROMOTE = "promote"
 """The peer RPC that promotes a learner: takes its id in eight bytes and returns all members as JSON."""
 PROMOTE_WITH_TOKEN = "promote-with-token"
-"""`PROMOTE` with the client's auth token appended.  Only etcd supports it; it authorizes again."""
+"""The peer RPC that promotes a learner on a Go etcd leader, which needs the client's auth token too."""
 TOKEN_LENGTH_MAX = 8192  # keeps that RPC within a transport's request limit
 
 
@@ -125,7 +125,11 @@ class Membership:
         return self._propose(ConfChangeType.UPDATE_NODE, number, member.to_context())
 
     def promote(self, number: int, token: str | None = None) -> Deferred[list[Member]]:
-        """Ask the leader to promote a learner; fires with all members.  etcd needs the client's token."""
+        """
+        Ask the leader to promote a learner, and return a Deferred of the member list.
+
+        ``token`` is the client's auth token, which a Go etcd leader requires.
+        """
         return Deferred.fromCoroutine(self._ask_to_promote(number.to_bytes(8, "big"), token))
 
     async def _ask_to_promote(self, body: bytes, token: str | None) -> list[Member]:
@@ -173,7 +177,7 @@ class Membership:
             raise MemberNotFoundError
 
     def _check(self, change: str, refusal: EtcdError | None) -> None:
-        """Raise ``refusal``, if any, after logging which voters are unavailable."""
+        """If a membership change was rejected, log the unavailable voters and raise the error ``refusal``."""
         if refusal is not None:
             steady = self._steady()
             missing = [voter for voter in self._cluster.voters if voter.id not in steady]
@@ -203,14 +207,14 @@ class Membership:
         return done
 
     def expire(self, now: float, error_of: Callable[[float], EtcdError]) -> None:
-        """Fail the changes whose deadline has passed."""
+        """Fail the pending membership changes whose deadline has passed."""
         for number, (deadline, done) in list(self._waiting.items()):
             if deadline <= now:
                 del self._waiting[number]
                 done.errback(error_of(deadline))
 
     def fail_all(self) -> None:
-        """Fail all changes, since the member stops."""
+        """Fail all pending membership changes, because this member is stopping."""
         waiting, self._waiting = self._waiting, {}
         for _, done in waiting.values():
             done.errback(StoppedError())

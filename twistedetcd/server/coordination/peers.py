@@ -189,7 +189,7 @@ class Peers:
         return since
 
     def staying_since(self, member: int) -> float | None:
-        """As `active_since`, but ``None`` for a member that is about to stop, until it connects again."""
+        """Return when a peer connected, or `None` if it is disconnected or has announced its shutdown."""
         since = self.active_since(member)
         return None if since is None or since == self._leaving.get(member) else since
 

@@ -71,7 +71,11 @@ class AttributePublisher:
             self._timer = None
 
     def reply(self, message: bytes) -> None:
-        """Log the first successful publication. A removed member's request succeeds without effect."""
+        """
+        Log, once, that this member's name and client URLs were published to the cluster.
+
+        For a removed member, the proposal succeeds without effect.
+        """
         self.log_published()
 
     def log_published(self) -> None:

@@ -18,7 +18,7 @@ LOOK_SECONDS_MAX = 5.0
 
 
 class TickAdvance:
-    """Calls ``hasten`` once ``heard`` counts two connected peers, unless ``led`` reports a leader first."""
+    """Shortens the first election timeout once two peers are connected, unless a leader is already known."""
 
     def __init__(
         self,

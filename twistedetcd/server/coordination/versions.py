@@ -135,7 +135,7 @@ class Versions:
                 self._want(kinds.DOWNGRADE_INFO_SET, DowngradeInfoSetRequest(enabled=False))
 
     def _want(self, kind: str, request: Any) -> None:
-        """Propose a request; the next poll retries it if it is rejected."""
+        """Propose a cluster version or downgrade change; the next version poll retries a rejected one."""
         try:
             self._propose(kind, request, None)
         except EtcdError as error:

@@ -29,14 +29,14 @@ LOOKS = 10
 
 
 class Retention(NamedTuple):
-    """The history to keep, in either seconds or revisions; the other field is 0."""
+    """How much revision history auto-compaction keeps, in seconds or revisions; the other field is 0."""
 
     seconds: float = 0.0
     revisions: int = 0
 
 
 class AutoCompaction:
-    """Periodically proposes compacting the history that exceeds the retention."""
+    """Periodically proposes a compaction of the revisions older than ``--auto-compaction-retention``."""
 
     _log = Logger()
 

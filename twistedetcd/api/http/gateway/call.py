@@ -45,7 +45,7 @@ class Waiting:
 
 
 def described(metadata: Sequence[Header]) -> Request:
-    """Build a gRPC request description from call metadata."""
+    """Build a gRPC ``Request`` (parsed request headers) from the metadata of a JSON gateway call."""
     request = Request(None, None, b"identity", tuple(metadata), None)
     return request._replace(terms=terms(request))
 
