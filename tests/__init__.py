@@ -1,5 +1,14 @@
 """The tests, which ``trial`` runs."""
 
-from tests import examples  # puts the parts below examples/ on Python's path, before a test imports them
+from twisted.python import log
+
+from tests import examples  # puts the plugins below examples/ on Python's path, before a test imports them
 
 assert examples.PARTS
+
+# A parallel trial worker sends each log event over its AMP control connection, which is neither thread-safe
+# nor reentrant. Members log from threads and finalizers, so each worker gets a log file instead.
+for observer in log.theLogPublisher.observers:
+    if getattr(observer, "__qualname__", "") == "WorkerLogObserver.emit":
+        log.removeObserver(observer)
+        log.addObserver(log.FileLogObserver(open("worker.log", "a", errors="backslashreplace")).emit)  # noqa: SIM115
