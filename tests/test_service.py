@@ -269,7 +269,13 @@ class LifeTests(ServiceCase):
         left, ttl = etcd.member.leases.time_to_live(-7)
         self.assertEqual((True, 60), (59 <= left <= 61, ttl))
         told = [formatEvent(event) for event in logs if event["log_level"] == LogLevel.error]
-        self.assertEqual(["1 keys have a lease that does not exist, such as 8; they stay without one"], told)
+        self.assertEqual(
+            [
+                "1 keys have a lease that does not exist, such as 8; "
+                "they are kept without a lease and will not expire"
+            ],
+            told,
+        )
 
     @inlineCallbacks
     def test_nobody_sets_the_time(self) -> Any:
@@ -1126,7 +1132,7 @@ class RefusalTests(ServiceCase):
                 yield etcd.stopService()
             said = [formatEvent(event) for event in events if event["log_level"] >= LogLevel.warn]
             reason = "" if faults else ": [Errno 5] Input/output error"
-            self.assertEqual([f"failed to close a resource{reason}"], said)
+            self.assertEqual([f"failed to close a resource during shutdown{reason}"], said)
             self.assertEqual(faults, len(self.flushLoggedErrors(ValueError)))
 
 

@@ -488,9 +488,9 @@ class EtcdService(MultiService):
             try:
                 self._closers.pop()()
             except (OSError, MemberError) as error:
-                self._log.warn("failed to close a resource: {reason}", reason=str(error))
+                self._log.warn("failed to close a resource during shutdown: {reason}", reason=str(error))
             except Exception:
-                self._log.failure("failed to close a resource")
+                self._log.failure("failed to close a resource during shutdown")
         children, self._children = self._children, MultiService()
         return children.stopService()
 

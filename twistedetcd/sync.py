@@ -50,7 +50,7 @@ def _wait(job: Job[T], timeout: float | None = None) -> T:
     try:
         job.start(done.release)
         if not done.acquire(timeout=-1 if timeout is None else max(timeout, 0)):
-            raise CallTimeoutError(f"timed out after {timeout:g} s")
+            raise CallTimeoutError(f"waiting for etcd timed out after {timeout:g} s")
     except BaseException:
         job.cancel()
         raise

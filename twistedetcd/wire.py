@@ -154,7 +154,9 @@ def _decode_entries(data: bytes, position: int, entries: list[Entry]) -> int:
         size, position = _read_size(data, position + 1)
         stop = position + size
         if stop > end:
-            raise ValueError(f"message: field 7 has {size} bytes, {end - position} are left")
+            raise ValueError(
+                f"message: field 7 has {size} bytes of entry data, but only {end - position} are left"
+            )
         index += 1
         low = index & LOW
         if low and high_bits:
@@ -464,11 +466,11 @@ def _read_varint(data: bytes, position: int, what: str) -> tuple[int, int]:
             number |= (byte & 0x7F) << shift
             shift += 7
             if shift == 70:
-                raise ValueError(f"{what}: a number of more than 10 bytes before byte {position}")
+                raise ValueError(f"{what}: invalid varint of more than 10 bytes before byte {position}")
     except IndexError:
-        raise ValueError(f"{what}: ends inside a number, at byte {position}") from None
+        raise ValueError(f"{what}: the data ends inside a varint, at byte {position}") from None
     if number >> UINT64_BITS:
-        raise ValueError(f"{what}: a number of more than 64 bits before byte {position}")
+        raise ValueError(f"{what}: invalid varint of more than 64 bits before byte {position}")
     return number, position
 
 

@@ -49,7 +49,7 @@ class OpeningTests(SynchronousTestCase):
     def test_locked(self) -> None:
         """One member at a time, in this process as well; the lock ends with the backend."""
         backend = LMDBBackend(self.directory)
-        self.assertEqual(f"{self.path} is in use by another member", self.refused())
+        self.assertEqual(f"{self.path} is in use by another member; stop that member first", self.refused())
         backend.close()
         self.usable()
 

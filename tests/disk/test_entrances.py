@@ -181,7 +181,7 @@ class JoinTests(EntranceCase):
         """Only a new member needs to be told whom it joins."""
         existing = config("--initial-cluster-state=existing")
         self.assertEqual([True, False], [must_join(one, self.files) for one in (existing, config())])
-        self.assertIn("are not known", self.refused("--initial-cluster-state=existing"))
+        self.assertIn("no member list was fetched", self.refused("--initial-cluster-state=existing"))
         self.life("--initial-cluster-state=existing", joined=self.entrance).close()
         self.assertFalse(must_join(existing, self.files))
 

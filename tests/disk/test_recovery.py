@@ -138,7 +138,8 @@ class CombinationTests(DiskCase):
             self.files.remove(f"{SNAP}/{name}")
         begin = segments_in(self.files, WAL)[0].first_index
         self.assertEqual(
-            f"no snapshot in {SNAP} is usable: The WAL in {WAL} begins at index {begin}, after index 0",
+            f"no snapshot in {SNAP} is usable: The WAL in {WAL} begins at index {begin}, after index 0; "
+            "replace this member or restore a backup",
             self.refusal(),
         )
 
@@ -169,7 +170,8 @@ class CombinationTests(DiskCase):
         index = int(self.snapshots()[0][17:33], 16)
         self.assertEqual(
             f"the WAL begins after the snapshot at {index}, but the backend has applied only 0: "
-            "the backend is lost, of another member, or not the one that --backend names",
+            "the backend is lost, of another member, or not the one that --backend names; "
+            "check --data-dir and --backend, or replace this member",
             self.refusal(),
         )
         self.setUp()
@@ -181,7 +183,10 @@ class CombinationTests(DiskCase):
         """A backend alone is refused: part of what it promised is missing."""
         self.lived(30)
         self.files.remove_directory(WAL)
-        self.assertEqual(f"{SNAP} holds a store, but {WAL} holds no WAL", self.refusal())
+        self.assertEqual(
+            f"{SNAP} holds a store, but {WAL} holds no WAL; check --wal-dir, or replace this member",
+            self.refusal(),
+        )
 
     def test_end_of_the_log_lost(self) -> None:
         """A log that ends before the backend is refused."""
@@ -316,7 +321,9 @@ class SentenceTests(DiskCase):
     def test_locked_data_directory(self) -> None:
         """A log that another member has open is named by its segment."""
         self.start()
-        self.assertEqual(f"The WAL segment {FIRST} is in use by another process", self.refusal())
+        self.assertEqual(
+            f"The WAL segment {FIRST} is in use by another process; stop that process first", self.refusal()
+        )
 
     def test_unreadable_data_directory(self) -> None:
         """A directory that may not be read is named; the service says that it cannot start."""

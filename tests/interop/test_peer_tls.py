@@ -202,7 +202,7 @@ class PortTests(PeerCase):
         with self.secured(good) as connection:
             connection.sendall(self.hello(0xBAD))
             self.assertIn(b"cluster ID mismatch", self.assert_hung_up(connection))
-        self.wait_for_rejection("cluster ID mismatch: bad meets ")
+        self.wait_for_rejection("cluster ID mismatch: the sender is in cluster bad, ")
         self.assert_undisturbed()
 
     def test_without_tls(self) -> None:
@@ -213,7 +213,7 @@ class PortTests(PeerCase):
                 b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(500),
                 "TLS handshake on a plaintext port",
             ),
-            (self.hello(0xBAD), "cluster ID mismatch: bad meets "),
+            (self.hello(0xBAD), "cluster ID mismatch: the sender is in cluster bad, "),
             (frame(Kind.HELLO, b"[" * 4000), "malformed peer handshake"),
             (b"\0\0\0\x02\xff\0", "unknown frame kind 255"),
             (frame(Kind.MESSAGE, b"x"), "expected a HELLO frame, got MESSAGE"),

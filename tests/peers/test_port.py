@@ -136,11 +136,19 @@ class GreetingTests(PeerPortCase):
         """Who is not to be talked to, or wants somebody else, is told why; it is logged once."""
         self.receiver.removed_members.add(OTHER)
         for fields, word, text in (
-            ({"cluster": 0xC2}, "cluster", "cluster ID mismatch: c2 meets c1"),
-            ({"to": OTHER}, "member", "member 3333 was wanted, and this is 1111"),
-            ({"sender": OURS}, "member", "it says that it is 1111 itself"),
+            (
+                {"cluster": 0xC2},
+                "cluster",
+                "cluster ID mismatch: the sender is in cluster c2, the receiver in c1",
+            ),
+            (
+                {"to": OTHER},
+                "member",
+                "member ID mismatch: dialed 3333 but reached 1111; check the peer URLs",
+            ),
+            ({"sender": OURS}, "member", "both peers have member ID 1111; check for a copied data directory"),
             ({"sender": OTHER}, "removed", "the member has been permanently removed from the cluster"),
-            ({"protocol": PROTOCOL + 1}, "protocol", "it speaks version 2 of this protocol, not 1"),
+            ({"protocol": PROTOCOL + 1}, "protocol", "peer protocol version mismatch: expected 1, got 2"),
         ):
             self.logged.clear()
             for _ in range(3):

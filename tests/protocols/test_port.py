@@ -99,7 +99,7 @@ class PortTests(Case):
         [line] = map(formatEvent, events)
         self.assertEqual(
             "closed connection on client endpoint "
-            "remote_addr=192.168.1.1:54321 error=PING on a stream (PROTOCOL_ERROR)",
+            "remote_addr=192.168.1.1:54321 error=PING frame must use stream 0 (PROTOCOL_ERROR)",
             line,
         )
 

@@ -205,7 +205,11 @@ class CommandLineTests(SynchronousTestCase):
         self.assertEqual(f"ok      {directory}/a.txt", lines[0])
         self.assertEqual(f"FAILED  {directory}/b.txt:3", lines[1])
         self.assertEqual(["  expected: VoteLost", "  actual:   VoteWon"], lines[2:4])
-        self.assertEqual(f"FAILED  {directory}/c.txt: line 1: no ---- follows", lines[4])
+        self.assertEqual(
+            f"FAILED  {directory}/c.txt: line 1: "
+            "the directive lacks the ---- line that starts its expected output",
+            lines[4],
+        )
 
     def test_nothing_to_replay(self) -> None:
         """A directory that is missing or empty is a mistake, not a success."""

@@ -169,6 +169,9 @@ class JoinTests(SynchronousTestCase):
         twice = [self.one, self.one._replace(id=8)]
         flags = config(cluster="m1=http://a:1,x=http://[::1]:1")
         error = self.assertRaises(MemberError, join, flags, twice, 9)
-        self.assertEqual("error validating peerURLs: no member of the cluster is m1", str(error))
+        self.assertEqual(
+            "error validating peerURLs: no member of the cluster is m1; check --name and --initial-cluster",
+            str(error),
+        )
         self.assertRaises(ConfigError, join, config(cluster="x=http://[::1]:1"), members, 9)
         self.assertRaises(ConfigError, join, config(cluster="m1=http://a:1,x=http://a:1"), members, 9)

@@ -718,7 +718,7 @@ class DisguisedTests(LogCase):
         self.refused("is a configuration change without data", *log, (ENTRY, data))
         member = 0x8E9E05C52164694D
         disguised = (ENTRY, encode_hard_state(HardState(2, member, 2)))
-        self.refused(f"has the term {member}, far above", *log, (STATE, data), disguised)
+        self.refused(f"has the term {member}, implausibly far above", *log, (STATE, data), disguised)
         self.refused("unknown type 3", *log, (ENTRY, encode_hard_state(HardState(3, 7, 2))))
         again = (ENTRY, encode_entry(Entry(1, 2, b"y")))
         self.refused("conflicts with an earlier entry of the same term 1", *log, again)

@@ -281,7 +281,7 @@ def decode(data: bytes) -> Request:
     for field, message in internal.ListFields():
         if field.name not in _NOT_REQUESTS:
             return Request(field.name, message, internal.header.username, internal.header.auth_revision)
-    raise ValueError("log entry without a request")
+    raise ValueError("cannot decode a log entry without a request")
 
 
 def _parse(data: bytes) -> InternalRaftRequest:
@@ -335,7 +335,7 @@ def canonical_entry(data: bytes) -> bytes:
     if kind not in SUPPORTED_KINDS:
         raise ValueError(f"unsupported request kind {kind}")
     if kind == PUT and irregular.misread_put(data) is not None:
-        raise ValueError("malformed put")
+        raise ValueError("malformed put request in a log entry")
     header = RequestHeader(ID=request_id(data), username=username, auth_revision=auth_revision)
     head, raw = header.SerializeToString(), canonical(message)
     return b"".join((_HEADER_TAG, varint(len(head)), head, TAGS[kind], varint(len(raw)), raw))

@@ -94,7 +94,7 @@ class AuthStore:
             self._users = {user.name.decode(): user for user in users}
             self._roles = {role.name.decode(): role for role in roles}
         except (DecodeError, UnicodeDecodeError) as error:
-            raise BackendError(f"the store is damaged: {error}") from error
+            raise BackendError(f"the store is damaged: cannot decode a user or role: {error}") from error
         self.enabled = get(AUTH, AUTH_ENABLED) == b"\x01"
         self.revision = int.from_bytes(get(AUTH, AUTH_REVISION) or b"", "big") or FIRST_REVISION
         self.sessions.clear()  # entries that this member skipped may have invalidated tokens

@@ -35,7 +35,7 @@ def locked(lock_path: str, path: str, shared: bool = False, create: bool = True)
     except OSError as error:
         os.close(descriptor)
         if isinstance(error, BlockingIOError):
-            raise BackendError(f"{path} is in use by another member") from error
+            raise BackendError(f"{path} is in use by another member; stop that member first") from error
         raise BackendError(f"cannot lock {lock_path}: {error.strerror}") from error
     return descriptor
 

@@ -117,7 +117,7 @@ class Timeline:
         try:
             yield from self._target.read(self.directory + name)
         except FileNotFoundError as error:
-            raise BackupError(f"{self.directory}{name} is missing") from error
+            raise BackupError(f"{self.directory}{name} is missing from the backup") from error
 
 
 def find_timelines(target: Target) -> list[Timeline]:

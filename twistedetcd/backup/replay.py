@@ -119,9 +119,14 @@ class Replay:
             return
         self._timeline.check_end(self.last)
         if self.last < self._timeline.last:
-            raise BackupError(f"the archive has a gap after log entry {self.last}")
+            raise BackupError(
+                f"the archive has a gap after log entry {self.last}; restore an earlier state with --to"
+            )
         if self._goal.revision != inf:
-            raise BackupError(f"the backup ends before revision {self._goal.revision}")
+            raise BackupError(
+                f"the backup ends before revision {self._goal.revision}; "
+                "see `backup list` for the restorable revisions"
+            )
 
 
 class _StateMachine:

@@ -237,7 +237,7 @@ class BackupService(Service):
         """Copy a snapshot to a local file, so that a slow target cannot keep a read transaction open."""
         directory, needed = self._config.data_dir, image.size_bytes + RESERVED_BYTES
         if shutil.disk_usage(directory).free < needed:
-            raise BackupError(f"staging a snapshot needs {needed} free bytes in {directory}")
+            raise BackupError(f"staging a snapshot needs {needed} free bytes in {directory}; free disk space")
         with ExitStack() as on_error:
             file = on_error.enter_context(TemporaryFile(dir=directory))
             chunks = image.chunks()

@@ -136,7 +136,9 @@ class TimelineWriter:
             stored.update(chunk)
         if stored.digest() != digest.digest():
             self._target.delete(self.directory + file.name)
-            raise BackupError(f"{self.directory}{file.name} was damaged when it was read back")
+            raise BackupError(
+                f"{self.directory}{file.name} was damaged when it was read back; check the backup storage"
+            )
         self._write(file.name + VERIFIED, f"{digest.hexdigest()}  {file.name}\n".encode())
         self.snapshot = file
         return file

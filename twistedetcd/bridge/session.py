@@ -83,7 +83,7 @@ class Embedded:
         return PerProcess(lambda: open_session(self.urls, {}) if self.thread.is_inherited else local)
 
     def stop(self) -> None:
-        """Stop the member and then its thread, which reports any fatal error of the member."""
+        """Begin stopping the member and its thread; ``thread.join()`` raises the member's fatal error."""
         self.thread.stop(self._stop)
 
     async def _stop(self) -> None:

@@ -60,7 +60,9 @@ class AdminClient:
                 call.send(rpc.SnapshotRequest())
                 await call.ended
                 if tail != digest.digest():
-                    raise EtcdError.told(Code.DATA_LOSS, "the snapshot does not match its checksum")
+                    raise EtcdError.told(
+                        Code.DATA_LOSS, "the snapshot does not match its checksum; download it again"
+                    )
                 file.flush()
                 os.fsync(file.fileno())
                 os.replace(file.name, path)

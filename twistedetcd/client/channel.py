@@ -65,7 +65,7 @@ def check_method(path: str, request: Any = None) -> None:
     """
     method = METHODS.get(path)
     if method is None:
-        raise ValueError(f"etcd has no method {path!r}")
+        raise ValueError(f"etcd has no gRPC method {path!r}")
     if request is not None and not isinstance(request, method.request):
         raise TypeError(f"the request for {path} must be a {method.request.__name__}, not {request!r}")
 

@@ -106,7 +106,7 @@ def decode_membership(data: bytes) -> Membership:
 def _children(node: Mapping[str, Any]) -> Mapping[str, Any]:
     children = node["Children"]
     if not isinstance(children, dict):
-        raise ValueError(f"{node['Path']} is not a directory")
+        raise ValueError(f"v2 store node {node['Path']} is not a directory")
     return children
 
 

@@ -65,14 +65,14 @@ class Member(NamedTuple):
             ValueError: The object is not a valid member record.
         """
         if not isinstance(fields, dict) or not fields.keys() >= {"id", "peerURLs"}:
-            raise ValueError(f"not a member record: {fields!r}")
+            raise ValueError(f"malformed cluster member record: {fields!r}")
         number, peer_urls, client_urls = (
             fields["id"],
             fields["peerURLs"] or [],
             fields.get("clientURLs") or [],
         )
         if not (isinstance(number, int) and isinstance(peer_urls, list) and isinstance(client_urls, list)):
-            raise ValueError(f"not a member record: {fields!r}")
+            raise ValueError(f"malformed cluster member record: {fields!r}")
         if not 0 <= number < 2**64:
             raise ValueError(f"member ID is out of range: {number}")
         learner, name = bool(fields.get("isLearner")), str(fields.get("name") or "")

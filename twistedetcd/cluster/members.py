@@ -67,7 +67,9 @@ class Cluster(Roster):
                 self._removed.add(int(name, 16))
             self.downgrade = _target(self._overlay.get(CLUSTER, DOWNGRADE) or b"{}")
         except ValueError as error:
-            raise BackendError(f"the store is damaged: {error}") from error
+            raise BackendError(
+                f"the store is damaged: cannot decode the cluster membership: {error}"
+            ) from error
         self.version = (self._overlay.get(CLUSTER, CLUSTER_VERSION) or b"").decode()
         self._update_appliers((self._overlay.get(CLUSTER, APPLIERS) or b"").decode())
 
@@ -141,7 +143,7 @@ def _is_older(version: str, than: Version) -> bool:
 def _target(data: bytes) -> str:
     fields = json.loads(data)
     if not isinstance(fields, dict):
-        raise ValueError(f"not a downgrade record: {fields!r}")
+        raise ValueError(f"malformed cluster downgrade record: {fields!r}")
     return str(fields.get("target-version") or "") if fields.get("enabled") else ""
 
 

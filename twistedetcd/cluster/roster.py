@@ -177,5 +177,8 @@ class Roster:
 def _named_member(change: ConfChange) -> Member:
     member = Member.from_json(change.context)
     if member.id != change.node_id:
-        raise ValueError(f"the ConfChange for member {change.node_id:x} describes member {member.id:x}")
+        raise ValueError(
+            f"invalid membership change: it targets member {change.node_id:x}, but its context describes "
+            f"member {member.id:x}"
+        )
     return member

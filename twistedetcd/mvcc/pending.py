@@ -126,7 +126,9 @@ class Pending:
                     return record
             record = self._view.get(KEY, record_key)
             if record is None:
-                raise BackendError(f"indexed record {record_key.hex()} is missing from the backend")
+                raise BackendError(
+                    f"the store is damaged: indexed record {record_key.hex()} is missing from the backend"
+                )
             self._cache_record(record_key, record)
         return record
 

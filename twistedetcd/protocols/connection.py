@@ -120,7 +120,7 @@ class GRPCProtocol(Protocol):
         try:
             self.grpc.lost()
         except Exception:
-            self._log.failure("failed to cancel a call")
+            self._log.failure("failed to cancel a gRPC call")
 
     def _call_failed(self) -> None:
         self._log.failure("unary call handler failed")

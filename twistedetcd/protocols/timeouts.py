@@ -52,7 +52,7 @@ class TimeoutScheduler:
         self.awake[connection] = None
 
     def rest(self, connection: GRPCProtocol, until: float) -> None:
-        """Skip a connection's checks until the given time; ignore it if it is not awake."""
+        """Suspend timeout checks for a connection until time ``until``, if it is currently being checked."""
         if connection not in self.awake:
             return
         seconds = min(until - self._now, REST_SECONDS_MAX)

@@ -46,7 +46,7 @@ def restore(state: ConfState, last: int, window: Inflights) -> tuple[ConfState, 
             changer.simple([single])
     configuration, members = changer.result()
     if configuration != _sorted(state):
-        raise ConfChangeError(f"configuration {state} restores as {configuration}")
+        raise ConfChangeError(f"inconsistent Raft configuration: {state} restores as {configuration}")
     return configuration, members
 
 

@@ -268,7 +268,7 @@ def check_quorum(raft: Raft, message: Message) -> None:
 
 
 def transfer(raft: Raft, message: Message, progress: Progress) -> None:
-    """Transfer leadership to the sender once its log has caught up (dissertation, 3.10)."""
+    """Transfer leadership to member ``message.sender`` once it has caught up (Raft dissertation, 3.10)."""
     target = message.sender
     if progress.is_learner:
         if raft.trace:

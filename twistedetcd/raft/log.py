@@ -163,7 +163,8 @@ class RaftLog:
         if entries:
             if entries[0].index <= self.committed:
                 raise InvariantError(
-                    f"entry {entries[0].index} would replace one committed ({self.committed})"
+                    f"entry {entries[0].index} would replace a committed entry (commit index "
+                    f"{self.committed})"
                 )
             self.unstable.append(entries)
         return self.last_index()
@@ -295,7 +296,7 @@ class RaftLog:
                 that a snapshot overtook count until they are acknowledged too.
         """
         if not self.applied <= index <= self.committed:
-            raise InvariantError(f"applied {index} is not within [{self.applied}, {self.committed}]")
+            raise InvariantError(f"applied index {index} is not within [{self.applied}, {self.committed}]")
         self.applied = index
         self.applying = max(self.applying, index)
         while self._outstanding and self._outstanding[0][0] <= handed_out:

@@ -23,7 +23,7 @@ def apply_change(raft: Raft, change: ConfChangeV2) -> ConfState:
     try:
         changer.change(change)
     except ConfChangeError as error:
-        raise InvariantError(f"a committed change is invalid: {error}") from error
+        raise InvariantError(f"a committed configuration change is invalid: {error}") from error
     configuration, members = changer.result()
     return _switch(raft, configuration, members)
 

@@ -70,7 +70,7 @@ class Raft:
         try:
             configuration, members = restore(conf_state, self.log.last_index(), self.window)
         except ConfChangeError as error:
-            raise InvariantError(f"stored configuration: {error}") from error
+            raise InvariantError(f"invalid stored configuration: {error}") from error
         self.tracker.configuration, self.tracker.members = configuration, members
         own = self.tracker.members.get(self.id)
         self.is_learner = own is not None and own.is_learner
@@ -125,7 +125,7 @@ class Raft:
             if not message.term:
                 raise InvariantError(f"{message.type.name} needs the term of its campaign")
         elif message.term:
-            raise InvariantError(f"{message.type.name} must not bring a term")
+            raise InvariantError(f"{message.type.name} must not have its term set before it is sent")
         term = message.term or (0 if message.type in _TERMLESS else self.term)
         # `_replace` would take three times as long.
         message = Message(message.type, message.to, message.sender or self.id, term, *message[4:])

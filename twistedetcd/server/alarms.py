@@ -118,7 +118,7 @@ class AlarmController:
                 "alarm raised",
                 alarm=name_of(kind),
                 member_id=f"{member:x}",
-                way_back=_way_back(kind, member),
+                recovery=_recovery(kind, member),
             )
         for kind, member in sorted(self._known - active):
             if kind == NOSPACE:
@@ -127,7 +127,7 @@ class AlarmController:
         self._known = active
 
 
-def _way_back(kind: int, member: int) -> str:
+def _recovery(kind: int, member: int) -> str:
     if kind == CORRUPT and member == NOBODY:
         return _UNDECIDED
     return _WAYS_BACK.get(kind, "run: etcdctl alarm disarm")

@@ -143,7 +143,8 @@ def check_log_covers(mark: AppliedMark, begin: int, entries: Sequence[Entry]) ->
     if mark.index < begin:
         raise MemberError(
             f"the WAL begins after the snapshot at {begin}, but the backend has applied only {mark.index}: "
-            "the backend is lost, of another member, or not the one that --backend names"
+            "the backend is lost, of another member, or not the one that --backend names; "
+            "check --data-dir and --backend, or replace this member"
         )
 
 
@@ -173,7 +174,10 @@ def check_identity(cluster: Cluster, member_id: int) -> None:
     if cluster.is_removed(member_id):
         raise MemberRemovedError
     if cluster.members and cluster.member(member_id) is None:
-        raise MemberError(f"the WAL belongs to member {member_id:x}, which the backend does not know")
+        raise MemberError(
+            f"the WAL belongs to member {member_id:x}, which the backend does not know; "
+            "check that --wal-dir and --data-dir belong to the same member"
+        )
 
 
 def check_place(cluster: Cluster, member_id: int, advertised: Sequence[str]) -> None:

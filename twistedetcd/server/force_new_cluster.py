@@ -45,7 +45,10 @@ def force_new_cluster(
                 members.apply(change)
         index = entry.index
     if members.is_removed(local_member.id):
-        raise MemberError(f"member {local_member.id:x} has been permanently removed from the cluster")
+        raise MemberError(
+            f"member {local_member.id:x} has been permanently removed from the cluster; "
+            "use --force-new-cluster on another member"
+        )
     changes = _changes(local_member, members)
     if not changes and (not rest or rest[-1].index == index):
         return state, []

@@ -68,7 +68,10 @@ class SnapshotFiles:
             try:
                 snapshot = self._read(path)
                 if snapshot[:2] != (index, term):
-                    raise ValueError(f"it holds the snapshot at {snapshot.index} of term {snapshot.term}")
+                    raise ValueError(
+                        f"it holds the snapshot at {snapshot.index} of term {snapshot.term}, which does not "
+                        "match its file name"
+                    )
             except ValueError as error:
                 self._files.rename(path, f"{path}.broken")
                 self._log.warn(

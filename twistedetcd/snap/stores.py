@@ -83,7 +83,7 @@ class Images:
         if index not in self._files.list():
             raise MemberError(
                 f"cannot finish installing the database snapshot at index {index}: its file is missing from "
-                f"{self._directory}"
+                f"{self._directory}; replace this member or restore a backup"
             )
         file = self._files.open(index)
         try:

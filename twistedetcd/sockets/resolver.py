@@ -131,7 +131,7 @@ class NamedEndpoint:
         if local is not None and (alike := [host for host in hosts if (":" in host) == (":" in local)]):
             hosts, bound = alike, (local, 0)
         if not hosts:
-            raise DNSLookupError(f"{self._host} has no address")
+            raise DNSLookupError(f"host {self._host} has no address")
 
         async def attempt(index: int, host: str) -> IProtocol:
             if index:

@@ -76,7 +76,10 @@ def open_backend(spec: str, directory: str, free_bytes_max: int = 0) -> IBackend
             f"--backend={used.name}, or run twistedetcdutl convert"
         )
     if used is None and has_etcd_database(directory):
-        raise MemberError(f"{directory} holds an etcd database that has not been converted")
+        raise MemberError(
+            f"{directory} holds an etcd database that has not been converted; "
+            "start a twistedetcd member on its data directory to convert it"
+        )
     path = os.path.join(directory, "") if used is None else _store_path(directory, used)
     try:
         if used is None and getattr(factory, "durable", True):
@@ -145,7 +148,10 @@ def activate(directory: str, staging: str) -> None:
     """Make the closed store that `open_backend` created in ``staging`` the store of ``directory``."""
     used = _marked(staging)
     if used is None:
-        raise MemberError(f"{directory} has no database, and {staging} holds no converted store")
+        raise MemberError(
+            f"cannot finish converting the etcd database: {directory} has no database, and {staging} holds "
+            "no converted store"
+        )
     if used.name == "lmdb":
         _mark(directory, used)
         _rename(os.path.join(staging, DATABASE), os.path.join(directory, DATABASE))
@@ -257,7 +263,10 @@ def _copy(source: str, target: str) -> None:
 def _store_path(directory: str, used: Used) -> str:
     path = os.path.join(directory, used.place)
     if not os.path.isdir(path):
-        raise MemberError(f"{os.path.join(directory, MARK)} names the store in {path}, which is not there")
+        raise MemberError(
+            f"{os.path.join(directory, MARK)} names the store in {path}, which is not there; "
+            "put the store back, or replace this member"
+        )
     return path
 
 
@@ -420,7 +429,10 @@ class Replacement:
                 _mark(self._directory, self._old)
             except OSError:
                 self._is_in_doubt = True
-                raise StoreInDoubtError(f"failed to switch stores or to roll back: {error}") from error
+                raise StoreInDoubtError(
+                    f"failed to switch to the new database in {self._directory} or to roll back: {error}; "
+                    "check the disk, then restart the member"
+                ) from error
             raise
 
     def _rename_to_db(self) -> None:
@@ -437,7 +449,10 @@ class Replacement:
                 _mark(self._directory, Used("lmdb"))
         except OSError as error:
             self._is_in_doubt = True
-            raise StoreInDoubtError(f"failed to switch stores: {error}") from error
+            raise StoreInDoubtError(
+                f"failed to switch to the new database in {self._directory}: {error}; "
+                "check the disk, then restart the member"
+            ) from error
 
     def remove_old(self) -> None:
         """Remove the files of the old backend, which must be closed."""

@@ -177,7 +177,10 @@ class Disk:
                 recovered = wal.read_all() if bounded is None else bounded.read_all(applied_index)
             except WALSnapshotError as error:
                 if not snapshot.index:
-                    raise MemberError(f"no snapshot in {self._snap_dir} is usable: {error}") from error
+                    raise MemberError(
+                        f"no snapshot in {self._snap_dir} is usable: {error}; "
+                        "replace this member or restore a backup"
+                    ) from error
                 # Expected after a crash between a snapshot and its record; the WAL has all entries.
                 _log.info("skipped snapshot at index {index}: {error}", index=snapshot.index, error=error)
                 # The newest snapshot nearly always matches, so scan the WAL's records only now.
@@ -189,12 +192,18 @@ class Disk:
         try:
             self.identity = decode_metadata(recovered.metadata)
         except ValueError as error:
-            raise MemberError(f"the WAL in {self._wal_dir} has invalid member metadata") from error
+            raise MemberError(
+                f"the WAL in {self._wal_dir} has invalid member metadata; "
+                "replace this member or restore a backup"
+            ) from error
         return recovered
 
     def _create_log(self) -> None:
         if self.mark.index:
-            raise MemberError(f"{self._snap_dir} holds a store, but {self._wal_dir} holds no WAL")
+            raise MemberError(
+                f"{self._snap_dir} holds a store, but {self._wal_dir} holds no WAL; "
+                "check --wal-dir, or replace this member"
+            )
         self._wal = self._log.create(encode_metadata(self.identity), self._options)
 
     def _check_whole(self, recovered: Recovered) -> None:
@@ -278,7 +287,10 @@ class Disk:
             if self.cluster.version:
                 check_not_older(Version.parse(ETCD_VERSION), Version.parse(self.cluster.version))
         except (ValueError, DecodeError) as error:
-            raise MemberError(f"the backend in {self._snap_dir} is damaged: {error}") from error
+            raise MemberError(
+                f"the backend in {self._snap_dir} is damaged: {error}; "
+                "replace this member or restore a backup"
+            ) from error
 
     def reload(self) -> Work[Callable[[], tuple[int, int]]]:
         """
@@ -322,7 +334,8 @@ class Disk:
         missing = [lease_id for key, lease_id in lease_of.items() if not self.lessor.attach(key, lease_id)]
         if missing:
             _log.error(
-                "{count} keys have a lease that does not exist, such as {lease:x}; they stay without one",
+                "{count} keys have a lease that does not exist, such as {lease:x}; "
+                "they are kept without a lease and will not expire",
                 count=len(missing),
                 lease=missing[0] & _UINT64,
             )
@@ -372,7 +385,10 @@ def _entrance(config: Config, joined: JoinInfo | None) -> JoinInfo:
     if config.initial_cluster_state == "new":
         return initial_cluster_of(config)
     if joined is None:
-        raise MemberError("--initial-cluster-state=existing, but the members of that cluster are not known")
+        raise MemberError(
+            "cannot join with --initial-cluster-state=existing: no member list was fetched from the "
+            "cluster; check the peer URLs in --initial-cluster"
+        )
     return joined
 
 

@@ -94,11 +94,17 @@ def read_etcd(snap_dir: str, wal_dir: str, keep_applied: bool = False) -> EtcdDa
         index = image.consistent_index
     snapshot, log = _read_log(snap_dir, wal_dir, 0 if keep_applied else index)
     if index > (log.entries[-1].index if log.entries else snapshot.index):
-        raise MemberError(f"the database {path} is ahead of the WAL in {wal_dir}: entries are missing")
+        raise MemberError(
+            f"the database {path} is ahead of the WAL in {wal_dir}: entries are missing; "
+            "check that the WAL belongs to this member"
+        )
     if index < snapshot.index:
         index, path = snapshot.index, os.path.join(snap_dir, f"{snapshot.index:016x}.snap.db")
         if not os.path.exists(path):
-            raise MemberError(f"etcd's database is older than its last snapshot, and {path} is missing")
+            raise MemberError(
+                f"etcd's database is older than its last snapshot, and {path} is missing; "
+                "use another member's data or a backup"
+            )
     check_names(path)
     for entry in log.entries:
         if entry.index > index and entry.data and not entry.type:
@@ -220,7 +226,10 @@ def check_durable(backend: IBackend, spec: str) -> None:
     """Close the backend and raise `MemberError` if it is not durable."""
     if not backend.durable:
         backend.close()
-        raise MemberError(f"the backend {spec} is not durable: the data would be lost")
+        raise MemberError(
+            f"the backend {spec} is not durable: data copied into it would be lost on exit; "
+            "choose a durable backend such as lmdb"
+        )
 
 
 def copy_image(image: ImageFile, spec: str, directory: str, progress: Callable[[float], None]) -> IBackend:
@@ -244,7 +253,9 @@ def check_copy(image: ImageFile, view: IReadTransaction) -> None:
     ours = checksum(view.buckets(), lambda bucket: view.range(bucket, b"", None))
     if ours != theirs:
         raise MemberError(
-            f"the copy is damaged: the bbolt file has hash {theirs.crc}, the backend {ours.crc}"
+            "database verification failed; "
+            f"the copy is damaged: the bbolt file has hash {theirs.crc}, the backend {ours.crc}; "
+            "check the disk and retry"
         )
 
 

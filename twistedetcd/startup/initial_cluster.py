@@ -115,7 +115,10 @@ def join(config: Config, members: Sequence[Member], number: int) -> JoinInfo:
         )
     matched = [member for member in members if names[member.id] == config.name]
     if not matched:
-        raise MemberError(f"error validating peerURLs: no member of the cluster is {config.name}")
+        raise MemberError(
+            f"error validating peerURLs: no member of the cluster is {config.name}; "
+            "check --name and --initial-cluster"
+        )
     ourselves = matched[0]._replace(name=config.name)
     joined = [ourselves if member.id == ourselves.id else member for member in members]
     entrance = JoinInfo(ourselves, tuple(sorted(joined)), number)

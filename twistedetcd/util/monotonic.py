@@ -116,7 +116,7 @@ class MonotonicTimers(Timers):
             try:
                 call.function(*call.arguments, **call.keywords)
             except BaseException:  # as a reactor does
-                self._log.failure("while handling timed call")
+                self._log.failure("unhandled error while handling timed call")
         self._running = False
         self._sleep(now)
 

@@ -129,7 +129,7 @@ class OOBTree(Generic[Key, Value]):
         """
         keys = self.keys(None, most)
         if not keys:
-            raise ValueError("no key satisfies the conditions")
+            raise ValueError(f"the map has no key within the upper bound {most!r}")
         greatest: Key = keys[-1]
         return greatest
 

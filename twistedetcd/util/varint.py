@@ -37,7 +37,7 @@ def varint(number: int) -> bytes:
     if 0 < number < _LARGE:  # such as a checksum
         return LOW_PARTS[number & LOW] + LOW_PARTS[number >> 14 & LOW] + SMALL_VARINTS[number >> 28]
     if number < 0 or number >> UINT64_BITS:
-        raise ValueError(f"not an unsigned 64-bit number: {number}")
+        raise ValueError(f"cannot encode a varint: not an unsigned 64-bit number: {number}")
     return LOW_PARTS[number & LOW] + varint(number >> 14)
 
 

@@ -144,7 +144,7 @@ class WALReader:
         if term < terms[-1][1]:
             raise ValueError(f"entry {index} has a lower term than the one before it")
         if term > self.hard_state.term + _TERM_JUMP_MAX:
-            raise ValueError(f"entry {index} has the term {term}, far above the one before it")
+            raise ValueError(f"entry {index} has the term {term}, implausibly far above the one before it")
         if entry.type == EntryType.CONF_CHANGE and not entry.data:
             raise ValueError(f"entry {index} is a configuration change without data")
         if term > terms[-1][1]:

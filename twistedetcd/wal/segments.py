@@ -71,7 +71,10 @@ def segments_from(names: Iterable[SegmentName], index: int, directory: str) -> l
     needed = ordered[first:]
     for name, following in pairwise(needed):
         if following.sequence != name.sequence + 1:
-            raise WALError(f"A WAL segment is missing between {name} and {following} in {directory}")
+            raise WALError(
+                f"A WAL segment is missing between {name} and {following} in {directory}; "
+                "replace this member or restore a backup"
+            )
     return needed
 
 
@@ -102,7 +105,9 @@ def lock_segment(file: IFile) -> None:
     try:
         file.lock()
     except BlockingIOError as error:
-        raise WALError(f"The WAL segment {file.name} is in use by another process") from error
+        raise WALError(
+            f"The WAL segment {file.name} is in use by another process; stop that process first"
+        ) from error
 
 
 def write_zeros(file: IFile, start: int, end: int, stopped: Callable[[], bool] = lambda: False) -> None:

@@ -95,7 +95,11 @@ class PassingTests(ProbeCase):
             response = self.fetch("/livez?exclude=non_learner&exclude=a%0Ab&exclude=%FF&verbose")
         self.assertEqual(b"[+]serializable_read ok\nok\n", response.body)
         [told] = [formatEvent(event) for event in events]
-        self.assertEqual("/livez has no such checks: ['a\\nb', 'non_learner', '\ufffd']", told)
+        self.assertEqual(
+            "ignoring unknown names in ?exclude=: "
+            "/livez has no such checks: ['a\\nb', 'non_learner', '\ufffd']",
+            told,
+        )
 
     def test_not_found(self) -> None:
         """There is nothing else below them."""

@@ -179,7 +179,9 @@ class HandshakeTests(TLSCase):
     def test_no_cipher_suite(self) -> None:
         """Suites that OpenSSL does not have are refused when all is loaded, if there is no other."""
         error = self.assertRaises(TLSFileError, self.server(cipher_suites=("A", "B")).load)
-        self.assertEqual("none of the cipher suites A:B can be used", str(error))
+        self.assertEqual(
+            "none of the cipher suites A:B can be used; choose suites that OpenSSL supports", str(error)
+        )
 
     def test_skip_verify(self) -> None:
         """Whoever is told to takes any certificate."""

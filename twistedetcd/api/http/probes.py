@@ -152,7 +152,11 @@ class Checks(Page):
             excluded = set(query.get("exclude", []))
             checks = [check for check in self._below.values() if check not in excluded]
             if unknown := excluded - set(self._below.values()) - {""}:
-                _log.warn("/{page} has no such checks: {names}", page=self._name, names=sorted(unknown))
+                _log.warn(
+                    "ignoring unknown names in ?exclude=: /{page} has no such checks: {names}",
+                    page=self._name,
+                    names=sorted(unknown),
+                )
         return later(request, Deferred.fromCoroutine(self._answer(request, checks, "verbose" in query)))
 
     async def _answer(self, request: Request, checks: Sequence[str], verbose: bool) -> bytes:

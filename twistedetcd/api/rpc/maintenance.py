@@ -139,7 +139,7 @@ class Maintenance:
     def _not_defragmented(self, failure: Failure) -> NoReturn:
         failure.trap(OSError, BackendError)  # for example, no disk space for the copy
         reason = failure.getErrorMessage()
-        self._log.warn("The store was not defragmented: {reason}", reason=reason)
+        self._log.warn("failed to defragment the database: {reason}", reason=reason)
         raise EtcdError(f"the store was not defragmented: {reason}")
 
     def _header(self) -> bytes:

@@ -87,7 +87,7 @@ class Keys:
         except (PyJWTError, ValueError, RecursionError) as error:
             raise ValueError(type(error).__name__) from error
         if not isinstance(claims, dict):
-            raise ValueError("the claims are not a JSON object")
+            raise ValueError("the JWT claims are not a JSON object")
         return claims
 
 
@@ -129,7 +129,10 @@ def _read_pair(options: SignedTokenOptions) -> tuple[Any, Any]:
     signing: Any = _read_pem(private, _PRIVATE_LOADERS, options.method) if private else None
     verifying = _read_pem(public, _PUBLIC_LOADERS, options.method) if public else signing.public_key()
     if signing is not None and signing.public_key() != verifying:
-        raise MemberError(f"--auth-token: the keys in {private} and {public} do not belong together")
+        raise MemberError(
+            f"--auth-token: the keys in {private} and {public} do not belong together; "
+            "use a matching key pair"
+        )
     return signing, verifying
 
 

@@ -77,7 +77,9 @@ async def _check_migration(ctl: Invocation) -> None:
     ctl.output.lines(f"FAIL: {problem}" for problem in problems)
     if problems:
         ctl.output.lines(["Next step: resolve the failures above and run this check again."])
-        raise CommandError("the cluster is not ready for migration")
+        raise CommandError(
+            "the cluster is not ready for migration; fix the reported problems and check again"
+        )
     ctl.output.lines(["PASS", f"Next step: {next_step(survey, target, ctl.program)}"])
 
 

@@ -79,7 +79,7 @@ class Backups:
             raise BackupError(f"no backups found in {source}")
         self._timelines = [one for one in found if timeline in ("", one.id)]
         if not self._timelines:
-            raise BackupError(f"{source} has no timeline {timeline}, only {_ids(found)}")
+            raise BackupError(f"{source} has no timeline {timeline}; set --timeline to one of {_ids(found)}")
 
     def ranges(self) -> Iterator[Range]:
         """Yield the restorable revision ranges, reading only file names and each range's last log segment."""
@@ -130,7 +130,10 @@ class Backups:
         goal = Goal() if start == timeline.snapshots[-1] else Goal(last=min(limit, reach))
         with self._scratch(timeline, [start], None) as (_, backend, _):
             if start.last in replayed and replayed[start.last] != _hashes(backend):
-                raise BackupError(f"{timeline.directory}{start.name} and the replay up to it differ in hash")
+                raise BackupError(
+                    f"snapshot {timeline.directory}{start.name} and the state replayed from the previous "
+                    "snapshot differ in hash; take a new backup"
+                )
             replay = Replay(timeline, start, goal, _plugins)
             self._replay(replay, backend)
             hashes = replayed[replay.last] = _hashes(backend)
@@ -159,7 +162,7 @@ class Backups:
         parent = os.path.dirname(os.path.abspath(output))
         check_there(parent)
         if os.path.lexists(output):
-            raise BackupError(f"{output} exists")
+            raise BackupError(f"{output} exists; remove it or choose another --output")
         with self._scratch(timeline, starts, parent, check) as (start, backend, path):
             replay = Replay(timeline, start, goal, _plugins)
             self._replay(replay, backend)
@@ -181,7 +184,10 @@ class Backups:
             raise BackupError(_no_snapshot(timeline))
         if not (starts := starting_points(timeline, goal)):
             _, revision, time_ms = timeline.snapshots[0]
-            raise BackupError(f"the oldest restorable state is revision {revision} at {_timestamp(time_ms)}")
+            raise BackupError(
+                "cannot restore to the requested point; choose a later --to: the oldest restorable state "
+                f"is revision {revision} at {_timestamp(time_ms)}"
+            )
         return timeline, starts
 
     def _download(
@@ -195,7 +201,7 @@ class Backups:
                 file.writelines(timeline.read_snapshot(start, check))
         except BackupError as error:
             if not others:
-                raise BackupError(f"{error}; no revision is reachable from it") from error
+                raise BackupError(f"{error}; no other snapshot in the backup can replace it") from error
             self._notice(f"Warning: {error}; trying another snapshot")
             return self._download(timeline, others, path, check)
         return start
@@ -229,7 +235,9 @@ def _plugins(agreed: str) -> Sequence[Link]:
     try:
         return ApplierPlugins("").before_store(agreed)
     except MemberError as error:
-        raise BackupError(f"install the applier plugins {agreed!r} to replay: {error.__cause__}") from error
+        raise BackupError(
+            f"install the applier plugins {agreed!r} to replay the backup: {error.__cause__}"
+        ) from error
 
 
 def _hashes(backend: IBackend) -> tuple[int, int]:

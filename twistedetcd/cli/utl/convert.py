@@ -49,7 +49,9 @@ def convert(data_dir: str, old: str, new: str) -> None:
     """
     directory, used = current_store(data_dir, old, "start a member on it, or use `import`")
     if new.partition(":")[0] == used.name:
-        raise MemberError(f"the database in {directory} already uses the backend {used.name}")
+        raise MemberError(
+            f"the database in {directory} already uses the backend {used.name}; there is nothing to convert"
+        )
     _replace(used.name, new, directory)
 
 
@@ -61,7 +63,10 @@ def current_store(data_dir: str, expected: str, advice: str) -> tuple[str, Used]
     """
     directory, used = own_store(data_dir, advice)
     if expected and expected != used.name:
-        raise MemberError(f"the database in {directory} uses the backend {used.name}, not {expected}")
+        raise MemberError(
+            f"the database in {directory} uses the backend {used.name}, not {expected}; "
+            "correct or omit --from"
+        )
     return directory, used
 
 
@@ -134,7 +139,7 @@ def import_member(
     check_there(store)
     check_there(wal)
     if engine_of(directory) is not None:
-        raise MemberError(f"{source} is already a twistedetcd data directory")
+        raise MemberError(f"{source} is already a twistedetcd data directory; there is nothing to import")
     with _etcd_stopped(store):
         database, corrections, snapshot, log = read_etcd(directory, wal, keep_applied=True)
         with new_member(data_dir, wal_dir) as member:
@@ -165,7 +170,7 @@ def export(data_dir: str, target: str, progress: Progress) -> int:
         OSError: Disk I/O failed.
     """
     if os.path.exists(target):
-        raise MemberError(f"{target} exists")
+        raise MemberError(f"{target} exists; remove it or choose another output file")
     check_there(os.path.dirname(os.path.abspath(target)))
     directory = snap_directory(data_dir)
     temporary = f"{target}.part"

@@ -135,7 +135,7 @@ class Source:
                     batch = [arrived.get(timeout=POLL_SECONDS if polls else TIMEOUT_SECONDS)]
                 except Empty:
                     if not polls:
-                        raise UnansweredError(f"{method} timed out") from None
+                        raise UnansweredError(f"the request {method} timed out") from None
                     yield []
                     continue
                 batch += [arrived.get() for _ in range(arrived.qsize())]

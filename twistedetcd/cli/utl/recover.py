@@ -46,7 +46,10 @@ def look_at(data_dir: str) -> Survivor:
     number, cluster_id = decode_metadata(recovered.metadata)
     member = cluster.member(number)
     if member is None:
-        raise MemberError(f"{data_dir} belongs to member {number:x}, which is not in its own member list")
+        raise MemberError(
+            f"{data_dir} belongs to member {number:x}, which is not in its own member list; "
+            "run the recovery without this directory"
+        )
     if recovered.entries:
         term, last = recovered.entries[-1].term, recovered.entries[-1].index
     else:
@@ -72,7 +75,10 @@ def recover(data_dirs: Sequence[str], is_meant: bool) -> list[str]:
     survivors = sorted(map(look_at, data_dirs), reverse=True)
     if len({one.cluster_id for one in survivors}) > 1:
         owners = ", ".join(f"{one.directory} to {one.cluster_id:x}" for one in survivors)
-        raise MemberError(f"the data directories belong to different clusters: {owners}")
+        raise MemberError(
+            f"the data directories belong to different clusters: {owners}; "
+            "pass directories of one cluster only"
+        )
     lines = [
         f"{one.directory}: member {one.member.id:x} ({one.member.name}), log to entry {one.last_index} of "
         f"term {one.last_term}, {one.applied} applied"

@@ -149,7 +149,9 @@ def check_digest(path: str) -> None:
         while left:
             piece = file.read(min(_PIECE_BYTES, left))
             if not piece:
-                raise MemberError(f"{path} became shorter while it was read")
+                raise MemberError(
+                    f"{path} became shorter while it was read; retry when no process is writing to it"
+                )
             digest.update(piece)
             left -= len(piece)
         expected = file.read(DIGEST_BYTES)

@@ -54,7 +54,7 @@ def status_of(found: Found) -> Status:
                     name = KeyValue.FromString(value).key
                     (alive.discard if len(key) > _RECORD_BYTES else alive.add)(name)
     except (ValueError, DecodeError) as error:
-        raise BackendError(f"the store is damaged: {error}") from error
+        raise BackendError(f"the store is damaged: cannot decode a key-value record: {error}") from error
     finally:
         view.close()
     return Status(crc, revision, len(alive), found.size_bytes, version)

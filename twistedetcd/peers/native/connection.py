@@ -242,7 +242,9 @@ class PeerConnection(TwistedProtocol):
         self.theirs = theirs = Hello.decode(body)
         if theirs.protocol != PROTOCOL:
             self.theirs = None
-            raise Refused("protocol", f"it speaks version {theirs.protocol} of this protocol, not {PROTOCOL}")
+            raise Refused(
+                "protocol", f"peer protocol version mismatch: expected {PROTOCOL}, got {theirs.protocol}"
+            )
         return theirs
 
     def _handshake_timed_out(self) -> None:

@@ -317,11 +317,20 @@ class PeerTransport(Owner):
             raise _STOPPED
         ours = self._receiver.cluster_id, self._receiver.member_id
         if theirs.cluster != ours[0]:
-            raise Refused("cluster", f"cluster ID mismatch: {theirs.cluster:x} meets {ours[0]:x}")
+            raise Refused(
+                "cluster",
+                f"cluster ID mismatch: the sender is in cluster {theirs.cluster:x}, the receiver in "
+                f"{ours[0]:x}",
+            )
         if theirs.to != ours[1]:
-            raise Refused("member", f"member {theirs.to:x} was wanted, and this is {ours[1]:x}")
+            raise Refused(
+                "member",
+                f"member ID mismatch: dialed {theirs.to:x} but reached {ours[1]:x}; check the peer URLs",
+            )
         if theirs.sender == ours[1]:
-            raise Refused("member", f"it says that it is {ours[1]:x} itself")
+            raise Refused(
+                "member", f"both peers have member ID {ours[1]:x}; check for a copied data directory"
+            )
 
     def accepted(self) -> PeerConnection:
         """Return the protocol for an inbound connection; see `twistedetcd.peers.port.PortOwner`."""

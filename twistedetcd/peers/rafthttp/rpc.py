@@ -43,7 +43,7 @@ async def ask(send: Send, is_etcd: bool, kind: str, body: bytes) -> bytes:
         EtcdError: The peer's error; ``UnsupportedError`` if the peer is etcd and has no route for the RPC.
     """
     if is_etcd and kind not in ETCD_ROUTES:
-        raise errors.UnsupportedError(f"etcd does not answer {kind!r}")
+        raise errors.UnsupportedError(f"etcd members do not support the peer RPC {kind!r}")
     try:
         return await (ETCD_ROUTES[kind](send, body) if is_etcd else _generic(send, kind, body))
     except _MALFORMED as error:

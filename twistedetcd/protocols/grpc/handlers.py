@@ -156,5 +156,5 @@ def _end(failure: Failure, call: Call) -> None:
     elif call.done and failure.check(CancelledError):
         pass  # expected: the call was cancelled
     else:
-        _log.failure("A call's handler failed", failure)
+        _log.failure("gRPC call handler failed unexpectedly", failure)
         call.fail(Code.UNKNOWN, "internal error")

@@ -133,7 +133,9 @@ class Control(Sender):
         if self._settings_due and kind != SETTINGS:
             raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "the first frame is not SETTINGS")
         if self._block is not None and (kind != CONTINUATION or self._block[0] != stream_id):
-            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "a header block was interrupted")
+            raise ConnectionFaultError(
+                ErrorCode.PROTOCOL_ERROR, "a header block was interrupted by another frame"
+            )
         if kind <= CONTINUATION:
             getattr(self, _HANDLERS[kind])(flags, stream_id, payload, events)
         else:  # RFC 9113, 5.5: unknown types are ignored
@@ -242,7 +244,7 @@ class Control(Sender):
 
     def _on_ping(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if stream_id:
-            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "PING on a stream")
+            raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "PING frame must use stream 0")
         if len(payload) != 8:
             raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "invalid PING size")
         if flags & ACK:
@@ -283,7 +285,10 @@ class Control(Sender):
             self.send_window += increment
             self._window_granted += increment
             if self.send_window > WINDOW_MAX:
-                raise ConnectionFaultError(ErrorCode.FLOW_CONTROL_ERROR, "connection window overflow")
+                raise ConnectionFaultError(
+                    ErrorCode.FLOW_CONTROL_ERROR,
+                    "connection window overflow: WINDOW_UPDATE exceeds 2^31-1 bytes",
+                )
             if self._ready:  # Go clients send an update after most responses, although nothing waits for it
                 self._window_opened = True
             return
@@ -297,7 +302,11 @@ class Control(Sender):
             self._count_tiny_update()
         stream.send_window += increment
         if stream.send_window > WINDOW_MAX:
-            raise StreamFaultError(stream_id, ErrorCode.FLOW_CONTROL_ERROR, "stream window overflow")
+            raise StreamFaultError(
+                stream_id,
+                ErrorCode.FLOW_CONTROL_ERROR,
+                "stream window overflow: WINDOW_UPDATE exceeds 2^31-1 bytes",
+            )
         if stream.queue is not None and stream.send_window > 0:
             self._ready[stream_id] = stream
             self._window_opened = True  # send after the whole chunk, so that several updates coalesce
@@ -318,7 +327,9 @@ class Control(Sender):
             self._resume_all(events)
         if self._received > CONNECTION_WINDOW // 2:
             if self._received > CONNECTION_WINDOW:
-                raise ConnectionFaultError(ErrorCode.FLOW_CONTROL_ERROR, "connection window overrun")
+                raise ConnectionFaultError(
+                    ErrorCode.FLOW_CONTROL_ERROR, "connection window overrun by a DATA frame"
+                )
             self.out.append(frame(WINDOW_UPDATE, 0, 0, self._received.to_bytes(4, "big")))
             self._received = 0
 
@@ -334,7 +345,9 @@ class Control(Sender):
         """Bound the replies queued for a peer that does not read them (CVE-2019-9512, CVE-2019-9515)."""
         self._control_replies += 1
         if self._control_replies > CONTROL_REPLIES_MAX:
-            raise ConnectionFaultError(ErrorCode.ENHANCE_YOUR_CALM, "too many control frames unread")
+            raise ConnectionFaultError(
+                ErrorCode.ENHANCE_YOUR_CALM, "too many control frames unread by the peer"
+            )
 
     def _fail_stream(self, fault: StreamFaultError, events: list[Event]) -> None:
         limit = REFUSALS if fault.code is ErrorCode.REFUSED_STREAM else FAULTS

@@ -87,7 +87,7 @@ class Decoder:
                     headers.append(header)
                 else:  # table size update
                     if headers:
-                        raise HeaderBlockError("table size update after a header field")
+                        raise HeaderBlockError("HPACK table size update after a header field")
                     size = octet & 0x1F
                     if size == 0x1F:
                         size, at = self._integer(block, at, 0x1F)
@@ -108,7 +108,7 @@ class Decoder:
         list_bytes += len(headers) * _ENTRY_OVERHEAD
         if list_bytes > self._list_bytes_max:
             raise HeaderListTooLargeError(
-                f"header list of {list_bytes} bytes; {self._list_bytes_max} allowed"
+                f"header list of {list_bytes} bytes exceeds the limit of {self._list_bytes_max}"
             )
 
     def _literal(self, block: bytes, at: int, index: int, mask: int) -> tuple[Header, int]:
@@ -132,7 +132,7 @@ class Decoder:
             value += (octet & 0x7F) << shift
             if octet < 0x80:
                 return value, at
-        raise HeaderBlockError("integer too long")
+        raise HeaderBlockError("HPACK integer too long")
 
     def _string(self, block: bytes, at: int) -> tuple[bytes, int]:
         octet = block[at]
@@ -159,7 +159,9 @@ class Decoder:
 
     def _resize(self, capacity: int) -> None:
         if capacity > self._capacity_max:
-            raise HeaderBlockError(f"table size {capacity} above the announced {self._capacity_max}")
+            raise HeaderBlockError(
+                f"HPACK table size {capacity} exceeds the advertised limit of {self._capacity_max}"
+            )
         self.touched = True
         self._capacity = capacity
         self._evict(capacity)

@@ -198,7 +198,9 @@ class ServerConnection(Control):
         stream.begun = True
         stream.receive_window -= length
         if stream.receive_window < 0:
-            raise StreamFaultError(stream_id, ErrorCode.FLOW_CONTROL_ERROR, "stream window overrun")
+            raise StreamFaultError(
+                stream_id, ErrorCode.FLOW_CONTROL_ERROR, "stream window overrun by a DATA frame"
+            )
         data = unpadded(payload) if flags & PADDED else payload
         if length != len(data):
             self.consumed(stream, length - len(data))
@@ -258,7 +260,9 @@ class ServerConnection(Control):
             raise StreamFaultError(stream_id, ErrorCode.STREAM_CLOSED, "HEADERS after END_STREAM")
         problem = trailers_problem(headers)
         if problem or not ended:
-            raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, problem or "HEADERS inside a request")
+            raise StreamFaultError(
+                stream_id, ErrorCode.PROTOCOL_ERROR, problem or "trailers without END_STREAM"
+            )
         self._check_length(stream, ended)
         stream.remote_closed = True
         events.append((_ENDED, stream, None))

@@ -243,7 +243,9 @@ def _context(method: int, options: TLSOptions) -> SSL.Context:
         try:
             context.set_cipher_list(suites.encode())
         except SSL.Error as error:
-            raise TLSFileError(f"none of the cipher suites {suites} can be used") from error
+            raise TLSFileError(
+                f"none of the cipher suites {suites} can be used; choose suites that OpenSSL supports"
+            ) from error
     return context
 
 

@@ -318,7 +318,10 @@ class Peers:
                 return  # an error would make the forwarding member believe that it was removed
             raise MemberRemovedError
         if message.to != self.member_id:
-            self._log.warn("dropped a raft message addressed to another member, {to}", to=f"{message.to:x}")
+            self._log.warn(
+                "dropped a raft message addressed to another member, {to}; check the peer URLs",
+                to=f"{message.to:x}",
+            )
             return
         # Raft reserves these sender ids for local use, and a snapshot must come with its data.
         if message.sender in (APPEND_THREAD, APPLY_THREAD) or message.type is MessageType.SNAP:

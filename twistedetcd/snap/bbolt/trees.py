@@ -89,7 +89,10 @@ class Trees:
                 raise self.damaged(page.where, "the page is empty")
             if page.flags == BRANCH:
                 if len(path) == DEPTH_MAX:
-                    raise self.damaged(page.where, f"the page is {DEPTH_MAX} levels below the root")
+                    raise self.damaged(
+                        page.where,
+                        f"the page is {DEPTH_MAX} levels below the root, deeper than a branch page may be",
+                    )
                 path.append(self._children(page, child))
                 continue
             if depth not in (0, len(path)):
@@ -107,7 +110,9 @@ class Trees:
         page = self._parsed(where, flags, elements, content, len(content), content)
         needed = HEADER_BYTES + ELEMENT_BYTES * elements + sum(page.fields[2::4]) + sum(page.fields[3::4])
         if needed != len(content):
-            raise self.damaged(where, "the inline page's elements do not fill it")
+            raise self.damaged(
+                where, f"the inline page has {len(content)} bytes, but its header and elements take {needed}"
+            )
         return self._elements(page, _Child(0), 0)
 
     def _elements(self, page: _Page, bounds: _Child, flag: int) -> Iterator[Pair]:
@@ -178,7 +183,10 @@ class Trees:
     def _page(self, number: int) -> _Page:
         where = f"at page {number}"
         if not _FIRST <= number < self._pages:
-            raise self.damaged(where, f"there are {self._pages} pages, and this ID is not a data page")
+            raise self.damaged(
+                where,
+                f"there are {self._pages} pages, and this page ID is out of range or that of a meta page",
+            )
         at = number * self._page_bytes
         start = self.read(where, at, self._page_bytes)
         found, flags, elements, overflow = PAGE_HEADER.unpack_from(start)

@@ -87,7 +87,7 @@ class Attempt:
                 return self._delete_range(request)
             case LeaseRevokeRequest():
                 return self._revoke(request)
-        raise TypeError(f"the model does not support {type(request).__name__}")
+        raise TypeError(f"the model does not support requests of type {type(request).__name__}")
 
     # The model's state, overlaid with this request's pending changes.
 

@@ -168,7 +168,10 @@ class Witness:
         """
         for revision, change in enumerate(changes, base_revision + 1):
             if change.revision != revision or not change.events:
-                raise ValueError(f"revision {revision} expected, not {change.revision} of {change.events}")
+                raise ValueError(
+                    f"invalid history: expected revision {revision} with at least one event, got revision "
+                    f"{change.revision} with {change.events}"
+                )
         self.changes = changes
         self.base = base
         self.base_revision = base_revision

@@ -60,7 +60,9 @@ def fuzz_wal(random: Random) -> str:
         recovered = wal.read_all()
     except WALCorruptError as error:
         if not _NAMED.match(str(error)):
-            raise WrongLogError(f"refused without file and offset: {error}") from error
+            raise WrongLogError(
+                f"the WAL corruption error does not name a file and offset: {error}"
+            ) from error
         return "refused"
     _check(saved, recovered)
     # A recovered WAL must accept a new entry and keep it after reopening.

@@ -90,7 +90,7 @@ def header_blocks(draw: random.Random) -> None:
         except (HeaderBlockError, HeaderListTooLargeError) as error:
             found = error
         if isinstance(found, Exception):
-            known = str(found) == "integer too long"
+            known = str(found) == "HPACK integer too long"
             assert known or isinstance(expected, Exception), (block, found, expected)
             return  # decoder state is undefined after an error
         assert found == expected, (block, found, expected)

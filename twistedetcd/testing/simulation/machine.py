@@ -39,14 +39,14 @@ class PowerCutError(OSError):
 
 class Machine:
     """
-    A simulated host whose disk survives member restarts, with methods to inject faults.
+    A simulated host that runs one member, keeps its disk across restarts, and can inject faults.
 
     Args:
-        world: The simulated world.
-        config: The configuration of its member.
+        world: The simulation environment that all hosts share.
+        config: The configuration of the member on this host.
         sync_in_thread: Whether the WAL is fsynced in a thread.
-        number: The member ID, or ``None`` to derive it as for an initial member.
-        entrance: Returns the cluster information for a joining member.
+        number: The member ID, or ``None`` to derive it from the initial cluster in ``config``.
+        entrance: Callable that returns the cluster ID and member list when the member joins a cluster.
 
     Attributes:
         member_id: The id of its member.

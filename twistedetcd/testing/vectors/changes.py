@@ -39,7 +39,7 @@ class Changes:
         elif directive.command == "enter-joint":
             auto_leave = [boolean(value) for key, value in directive.options() if key == "autoleave"]
             if len(auto_leave) > 1:
-                raise VectorError("enter-joint takes one autoleave")
+                raise VectorError("enter-joint takes one autoleave argument")
             changer.enter_joint(changes, auto_leave=any(auto_leave))
         elif directive.command == "leave-joint":
             if changes:

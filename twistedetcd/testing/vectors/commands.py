@@ -96,7 +96,7 @@ def _raft_state(environment: Environment, directive: Directive) -> None:
 def _read_index(environment: Environment, directive: Directive) -> None:
     """``read-index ID WORD``: send a ReadIndex request with WORD as its context."""
     if len(directive.arguments) != 2:
-        raise VectorError("read-index needs a node and a word")
+        raise VectorError("read-index needs a node ID and a request context")
     environment.node(directive.first_id()).raft.read_index(directive.arguments[1].key.encode())
 
 
@@ -159,7 +159,7 @@ def _transfer_leadership(environment: Environment, directive: Directive) -> None
 def _pair(directive: Directive) -> tuple[int, int]:
     ids = directive.ids()
     if len(ids) != 2:
-        raise VectorError(f"{directive.command} needs two numbers")
+        raise VectorError(f"{directive.command} needs two numbers as arguments")
     return ids[0], ids[1]
 
 

@@ -34,7 +34,7 @@ def deliver_msgs(environment: Environment, directive: Directive) -> None:
             raise VectorError(f"deliver-msgs has no option {argument.key}")
     ids = [id for id, _ in recipients]
     if len(set(ids)) != len(ids):
-        raise VectorError("a node is named twice, to deliver or to drop")
+        raise VectorError("a node is named twice in deliver-msgs; list each node once")
     handled = sum([_deliver(environment, id, kind, drop=drop) for id, drop in recipients])
     if not handled:
         environment.output.write("no messages\n")
@@ -60,7 +60,7 @@ def send_snapshot(environment: Environment, directive: Directive) -> None:
     """``send-snapshot FROM TO``: queue a snapshot message, regardless of the recipient's progress."""
     ids = directive.ids()
     if len(ids) != 2:
-        raise VectorError("send-snapshot needs two nodes")
+        raise VectorError("send-snapshot needs two nodes: the sender and the receiver")
     node = environment.node(ids[0])
     snapshot = node.storage.snapshot()
     message = Message(MessageType.SNAP, to=ids[1], sender=ids[0], term=node.raft.term, snapshot=snapshot)

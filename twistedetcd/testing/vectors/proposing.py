@@ -45,7 +45,7 @@ def parse_changes(text: str) -> tuple[ConfChangeSingle, ...]:
 def propose(environment: Environment, directive: Directive) -> None:
     """``propose ID WORD``: propose an entry with WORD as its data."""
     if len(directive.arguments) != 2 or directive.arguments[1].values:
-        raise VectorError("propose needs a node and one word")
+        raise VectorError("propose needs a node and one word of entry data")
     environment.node(directive.first_id()).raft.propose([directive.arguments[1].key.encode()])
 
 

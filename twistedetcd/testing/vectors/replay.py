@@ -97,4 +97,4 @@ def _first_difference(directive: Directive, actual: str) -> Failure:
     for line, (one, other) in enumerate(pairs, first):
         if one != other:
             return Failure(line, one, other)
-    raise AssertionError("no two lines differ")
+    raise AssertionError("no two lines differ between the expected and the actual output")

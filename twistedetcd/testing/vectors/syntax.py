@@ -124,7 +124,9 @@ def _directive(lines: list[str], start: int) -> Directive:
     try:
         separator = lines.index(SEPARATOR, position)
     except ValueError:
-        raise VectorError(f"line {start + 1}: no {SEPARATOR} follows") from None
+        raise VectorError(
+            f"line {start + 1}: the directive lacks the {SEPARATOR} line that starts its expected output"
+        ) from None
     expected, end = _expected(lines, separator + 1)
     try:
         command, arguments = _words(line)
@@ -172,7 +174,7 @@ def _argument(text: str) -> tuple[Argument, str]:
     """Parse the first argument of ``text``; return it and the remaining text."""
     key = _KEY.match(text)
     if key is None:
-        raise VectorError(f"no key before {text!r}")
+        raise VectorError(f"malformed directive argument: no key before {text!r}")
     after = text[key.end() :]
     if not after.startswith("="):
         return Argument(key.group()), after
@@ -180,7 +182,7 @@ def _argument(text: str) -> tuple[Argument, str]:
     if after.startswith("("):
         values, after = _list(after)
         if after and not after.startswith(" "):
-            raise VectorError(f"no space before {after!r}")
+            raise VectorError(f"malformed directive argument: no space before {after!r}")
         return Argument(key.group(), values), after
     value, space, after = after.partition(" ")
     return Argument(key.group(), (value,)), space + after
