@@ -33,7 +33,8 @@ from twistedetcd.protocols.grpc.calls import message_prefix
 
 WRITERS = 8
 PAUSE_SECONDS = 0.002
-WARM_UP_SECONDS = 2.0  # long enough to include the first stall
+WARM_UP_SECONDS = 2.0
+STALL_WARM_UP_SECONDS = 6.0  # long enough to include the first stall of every member
 KEY, LEASE = b"key", 1
 DISKS = {
     "1ms": "delay_exit=1000",
@@ -76,7 +77,7 @@ def _revision(server: Server) -> int:
     return messages.revision_of(server.client.call(path.encode(), request))
 
 
-def measure(program: Program, members: int, seconds: float) -> list[str]:
+def measure(program: Program, members: int, warm_up: float, seconds: float) -> list[str]:
     """Return the table cells for one server: puts per second, then the latency of each probe."""
     with TemporaryDirectory(prefix="twistedetcd-bench-") as name, Children() as children:
         if members == 1:
@@ -88,7 +89,7 @@ def measure(program: Program, members: int, seconds: float) -> list[str]:
         body.write_bytes(message_prefix(len(put)) + put)
         load = [find_h2load(), "-D", "1h", "-c", str(WRITERS), "-H", "content-type: application/grpc"]
         children.spawn([*load, "-H", "te: trailers", "-d", str(body), server.url(PUT)])
-        time.sleep(WARM_UP_SECONDS)
+        time.sleep(warm_up)
         revision, began = _revision(server), time.monotonic()
         with ThreadPoolExecutor(len(PROBES)) as threads:
             cells = list(threads.map(partial(_probe, server.port, began + seconds), PROBES.values()))
@@ -106,7 +107,8 @@ def main() -> None:
     print("Latencies are median; worst, in ms.\n")
     print(f"| Members | fsync | Server | Puts/s | {' | '.join(PROBES)} |\n|--:|---|---|--:|--:|--:|--:|")
     for members, disk, name in product((1, MEMBERS), options.disks, programs):
-        cells = measure(slowed(programs[name], disk), members, options.seconds)
+        warm_up = STALL_WARM_UP_SECONDS if disk == "stalls" else WARM_UP_SECONDS
+        cells = measure(slowed(programs[name], disk), members, warm_up, options.seconds)
         print(f"| {members} | {disk} | {name} | {' | '.join(cells)} |", flush=True)
 
 
