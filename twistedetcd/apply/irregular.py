@@ -11,7 +11,6 @@ from typing import Any
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from twistedetcd.apply.etcd_entries import NO_EFFECT
 from twistedetcd.pb.raft_internal_pb2 import EmptyResponse, InternalRaftRequest
 from twistedetcd.pb.rpc_pb2 import RequestOp, TxnRequest
 
@@ -67,7 +66,7 @@ def _parse_parts(message: Message, data: bytes, containers: tuple[type[Message],
         field = getattr(message, name)
         child = field if isinstance(field, Message) else field.add()
         child.SetInParent()
-        if name in NO_EFFECT:
+        if name in ("auth_user_get", "auth_role_get"):
             continue  # a read changes nothing, even if it names a user in invalid UTF-8
         try:
             child.ParseFromString(part)

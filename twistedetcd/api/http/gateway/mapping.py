@@ -67,7 +67,9 @@ def documents(body: bytes) -> Iterator[Any]:
             raise MappingError("proto: JSON is nested too deep") from None
         except (ValueError, InvalidOperation) as error:  # Python limits the digits and exponents of numbers
             raise (
-                error if isinstance(error, MappingError) else MappingError("proto: number out of range")
+                error
+                if isinstance(error, MappingError)
+                else MappingError("proto: a JSON number is too long or too large")
             ) from None
         yield document
 
