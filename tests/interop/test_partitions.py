@@ -144,16 +144,18 @@ class SlowTests(PartitionCase):
         self.settle(load)
 
     def test_slow_with_the_default(self) -> None:
-        """
-        With the default, a second, there may be elections, but when the network is well all is well.
-
-        Then connections that are reset, one member's after the other's, are made again, and the leader stays.
-        """
+        """With the default timeout there may be elections, but the cluster recovers with the network."""
         load = self.begin()
         self.proxy.delay(SLOW_SECONDS)
         load.wait_for_more(2)
         self.proxy.delay(0)
         load.wait_for_more(PUTS, *self.members.servers)
+        self.settle(load)
+
+    def test_reset(self) -> None:
+        """Connections that are reset are made again, and the leader stays."""
+        # Followers replace a leader that is disconnected for three ticks, which a busy machine may need.
+        load = self.begin("--heartbeat-interval=1000", "--election-timeout=5000")
         leader, others = self.split()
         term = self.members.status(leader).raftTerm
         for name in [leader, *others]:

@@ -67,9 +67,9 @@ class SyntaxTests(SynchronousTestCase):
         """What cannot be read is refused, with its line."""
         for text, words in (
             ("cmd a=(1\n----\n", "line 1: no closing parenthesis"),
-            ("# c\n\ncmd =x\n----\n", "line 3: no key"),
-            ("cmd a=(1)b\n----\n", "line 1: no space"),
-            ("cmd\ninput\n", "line 1: no ----"),
+            ("# c\n\ncmd =x\n----\n", "line 3: malformed directive argument: no key"),
+            ("cmd a=(1)b\n----\n", "line 1: malformed directive argument: no space"),
+            ("cmd\ninput\n", "line 1: the directive lacks the ----"),
             ("cmd\n----\n----\nx\n\n", "line 3: two lines"),
             ("cmd\n----\n----\nx\n----\n----\nx\n", "line 7: a blank line"),
         ):

@@ -236,8 +236,8 @@ class TreeTests(SynchronousTestCase):
             (b"", "the bucket header is truncated"),
             (bytes(16), "the inline leaf page is truncated"),
             (bytes(16) + leaf[:20], "too small for 1 elements"),
-            (bytes(16) + leaf[:-1], "but its header and elements take"),
-            (bytes(16) + leaf + b"\0", "but its header and elements take"),
+            (bytes(16) + leaf[:-1], "but its header and elements take [0-9]+"),
+            (bytes(16) + leaf + b"\0", "but its header and elements take [0-9]+"),
             (bytes(24) + b"\1" + leaf[9:], "the inline page is not a leaf: its flags are 0x1"),
         ):
             self.assertRegex(self.refused([], key=value), f"in the bucket key: .*{reason}$")
