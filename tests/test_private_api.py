@@ -9,6 +9,7 @@ from pathlib import Path
 from twisted.internet.protocol import Protocol
 from twisted.internet.tcp import Connection
 from twisted.internet.testing import MemoryReactorClock
+from twisted.python import threadable
 from twisted.trial.unittest import SynchronousTestCase
 
 import twistedetcd
@@ -16,7 +17,7 @@ from tests.protocols.test_writing import Socket
 from tests.protocols.tls import test_contexts
 from twistedetcd.protocols.tls import callbacks
 from twistedetcd.protocols.writing import has_room
-from twistedetcd.util.twisted_private import asyncio_loop, exit_signal
+from twistedetcd.util.twisted_private import asyncio_loop, exit_signal, keep_io_thread
 
 ROOT = Path(twistedetcd.__file__).parent
 LIBRARIES = ("twisted.", "OpenSSL.")
@@ -79,6 +80,15 @@ class TwistedFallbackTests(SynchronousTestCase):
         self.assertTrue(has_room(connection))
         del connection._tempDataBuffer
         self.assertFalse(has_room(connection))
+
+    def test_io_thread(self):
+        """If a secondary reactor cannot be kept from registering its thread, that is undone when it runs."""
+        reactor = MemoryReactorClock()
+        self.patch(threadable, "ioThread", 1)
+        keep_io_thread(reactor)
+        threadable.registerAsIOThread()
+        reactor.run()
+        self.assertEqual(1, threadable.ioThread)
 
     def test_reactor(self):
         """A reactor without the private attributes has no known signal or event loop."""

@@ -310,7 +310,7 @@ class WatchTests(ClientCase):
         self.result(watch.begun)
         for number in range(100):
             self.result(self.client.put(b"k", b"%d" % number))
-        self.assertLess(len(watch._stream._events), 20)
+        self.assertLess(len(watch._watch_stream._events), 20)
         self.assertEqual(
             [b"%d" % number for number in range(100)], [self.next(watch).kv.value for _ in range(100)]
         )

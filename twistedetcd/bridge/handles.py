@@ -281,7 +281,7 @@ class BaseLock:
     def _acquire(self) -> Job[HeldLock]:
         lock = self._lock()
         attempt = lock._attempt()
-        return Job(self._session().thread, lambda: lock._wait(attempt), _abandon)
+        return Job(self._session().thread, lambda: lock._wait_until_held(attempt), _abandon)
 
     def _try_acquire(self) -> Job[HeldLock | None]:
         lock = self._lock()

@@ -17,6 +17,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import CallTimeoutError, ClientClosedError, Code, EtcdError
+from twistedetcd.util.twisted_private import keep_io_thread
 
 if TYPE_CHECKING or hasattr(select, "poll"):  # unlike epoll, poll shares no state with a forked child
     from twisted.internet.pollreactor import PollReactor as _Base
@@ -30,12 +31,12 @@ FORKED = "this object belongs to the parent process: create a new one after the 
 class _Reactor(_Base):
     """A reactor on the monotonic clock that leaves the process's global state alone."""
 
-    _registerAsIOThread = False  # that role belongs to the application's own reactor, if it has one
     seconds = staticmethod(time.monotonic)
     thread_id: int | None = None
 
     def __init__(self) -> None:
         super().__init__()
+        keep_io_thread(self)
         self.batches: dict[tuple[Callable[..., None], object], list[Any]] = {}
 
     def runUntilCurrent(self) -> None:

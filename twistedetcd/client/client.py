@@ -243,7 +243,7 @@ class EtcdClient(InspectionClient):
         """
         request = WatchCreateRequest(**range_of(key, end), start_revision=revision, prev_kv=prev_kv)
         watch = Watch(self.channel, self.clock, request)
-        self._track(watch._stream)
+        self._track(watch._watch_stream)
         return watch
 
     def mirror(self, key: str | bytes, end: str | bytes | None = None) -> Mirror:

@@ -144,14 +144,14 @@ class Lock:
             EtcdError: A request failed.
         """
         check_thread(self._client.clock)
-        return Deferred.fromCoroutine(self._wait(self._attempt()))
+        return Deferred.fromCoroutine(self._wait_until_held(self._attempt()))
 
     def try_acquire(self) -> Deferred[bool]:
         """Acquire the lock only if it has no holder and no waiters, and return whether that succeeded."""
         check_thread(self._client.clock)
         return Deferred.fromCoroutine(self._acquire(self._attempt(), wait=False)).addCallback(bool)
 
-    async def _wait(self, attempt: Attempt) -> HeldLock:
+    async def _wait_until_held(self, attempt: Attempt) -> HeldLock:
         held = await self._acquire(attempt, wait=True)
         assert held is not None, "waiting ends with the lock or an error"
         return held

@@ -46,24 +46,24 @@ class Watch:
     def __init__(self, channel: IChannel, clock: IReactorTime, request: WatchCreateRequest) -> None:
         check_thread(clock)
         self._clock = clock
-        self._stream = WatchStream(channel, clock, request)
-        finalizer = when_collected(self, clock, self._stream.cancel)
+        self._watch_stream = WatchStream(channel, clock, request)
+        finalizer = when_collected(self, clock, self._watch_stream.cancel)
         self.ended.addCallback(lambda _: finalizer.detach())
 
     @property
     def revision(self) -> int:
         """The revision up to which all events were delivered; -1 until the start revision is known."""
-        return self._stream.revision
+        return self._watch_stream.revision
 
     @property
     def begun(self) -> Deferred[None]:
         """Fires when a member has created the watch, or when the watch ends before that."""
-        return keeping(self, self._stream.begun.wait())
+        return keeping(self, self._watch_stream.begun.wait())
 
     @property
     def ended(self) -> Deferred[None]:
         """Fires when the watch will receive no more events from the cluster."""
-        return self._stream.ended
+        return self._watch_stream.ended
 
     async def __aenter__(self) -> Watch:
         await self.begun
@@ -91,11 +91,13 @@ class Watch:
             RuntimeError: Another task is already waiting for the next event.
         """
         check_thread(self._clock)
-        return keeping(self, self._stream.next())
+        return keeping(self, self._watch_stream.next())
 
     def batch(self) -> Deferred[list[Event]]:
         """Wait for an event and return all that have arrived, in whole revisions; none after `cancel`."""
-        return self.next().addCallback(lambda first: [] if first is None else [first, *self._stream.drain()])
+        return self.next().addCallback(
+            lambda first: [] if first is None else [first, *self._watch_stream.drain()]
+        )
 
     def each(self, told: Callable[[Event], Any]) -> Deferred[None]:
         """
@@ -116,11 +118,11 @@ class Watch:
     def cancel(self) -> None:
         """Cancel the watch.  Events that were already received are still delivered."""
         check_thread(self._clock)
-        self._stream.cancel()
+        self._watch_stream.cancel()
 
     def stop(self) -> None:
         """End the watch with `ClientClosedError`."""
-        self._stream.stop()
+        self._watch_stream.stop()
 
 
 class WatchStream:

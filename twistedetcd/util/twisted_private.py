@@ -3,6 +3,8 @@
 from asyncio import AbstractEventLoop
 from typing import Any
 
+from twisted.python import threadable
+
 
 def is_drained(transport: Any) -> bool:
     """
@@ -17,6 +19,14 @@ def is_drained(transport: Any) -> bool:
         )
     except AttributeError:
         return False
+
+
+def keep_io_thread(reactor: Any) -> None:
+    """Keep a secondary reactor from registering as the I/O thread in place of the application's."""
+    if hasattr(reactor, "_registerAsIOThread"):
+        reactor._registerAsIOThread = False
+    else:
+        reactor.callWhenRunning(setattr, threadable, "ioThread", threadable.ioThread)
 
 
 def exit_signal(reactor: object) -> int | None:
