@@ -41,6 +41,6 @@ class CIScriptTests(SynchronousTestCase):
         self.assertEqual((1, "1 passed, 2 failed, 1 skipped"), (status, lines[-1]))
         self.assertEqual("    sample.Tests.test_0", lines[lines.index("Unexpected skip: needs a tool") + 1])
 
-    def test_skip_missing_from_the_report_fails_the_run(self):
+    def test_ci_run_fails_if_a_skipped_test_is_counted_but_not_named_in_the_trial_output(self):
         status, lines = self.run_ci([ALLOWED], pipe="| grep -v SKIPPED")
         self.assertEqual((1, "1 passed, 1 failed"), (status, lines[-1]))

@@ -233,7 +233,7 @@ class LifecycleTests(ServiceCase):
         self.assertEqual(1, len(etcd.client_ports))
 
     @inlineCallbacks
-    def test_start_during_a_stop_waits_for_it_unless_stopped_again(self) -> Any:
+    def test_start_during_shutdown_waits_for_the_shutdown_and_is_cancelled_by_another_stop(self) -> Any:
         failures: list[Failure] = []
         etcd = yield self.started(on_fatal=failures.append)
         for number in range(3):
@@ -321,7 +321,7 @@ class LifecycleTests(ServiceCase):
     test_fifty_restarts_leak_no_descriptors_threads_or_timers.timeout = 60  # type: ignore[attr-defined]
 
     @inlineCallbacks
-    def test_only_a_standalone_member_yields_the_cpu(self) -> Any:
+    def test_standalone_member_calls_sched_yield_but_an_embedded_one_does_not(self) -> Any:
         for standalone in (False, True):
             self.patch(yielding, "standalone", standalone)
             etcd = yield self.started()
@@ -332,7 +332,7 @@ class LifecycleTests(ServiceCase):
             yield etcd.stopService()
 
     @inlineCallbacks
-    def test_restart_during_startup_fails_the_first_ready_and_then_serves(self) -> Any:
+    def test_restart_during_startup_fails_the_first_ready_deferred_and_then_serves(self) -> Any:
         failures: list[Failure] = []
         etcd = self.build("--fsync-in=thread", on_fatal=failures.append)
         etcd.startService()
@@ -647,7 +647,7 @@ class LifecycleTests(ServiceCase):
         self.assertEqual(1, len(failures))
 
     @inlineCallbacks
-    def test_a_lost_listener_stops_the_member(self) -> Any:
+    def test_unexpectedly_closed_listening_socket_stops_the_member(self) -> Any:
         """The application is told which kind of listener it was."""
         self.patch(listener_watch, "POLL_INTERVAL_SECONDS", 0.01)
         for kind, ports in {
@@ -666,7 +666,7 @@ class LifecycleTests(ServiceCase):
             yield etcd.stopService()
 
     @inlineCallbacks
-    def test_an_application_may_close_a_client_port(self) -> Any:
+    def test_member_keeps_running_when_the_embedding_application_closes_a_client_port(self) -> Any:
         """The member continues, and serves its in-process client."""
         self.patch(listener_watch, "POLL_INTERVAL_SECONDS", 0.01)
         failures: list[Failure] = []
@@ -719,7 +719,7 @@ class FsyncTests(ServiceCase):
         return self._check_puts_are_in_wal("--fsync-in=auto")
 
     @inlineCallbacks
-    def test_put_is_not_acknowledged_until_a_chained_wal_save_completes(self) -> Any:
+    def test_put_is_not_acknowledged_while_the_wal_save_waits_on_a_chained_deferred(self) -> Any:
         """A WAL save whose Deferred has fired but waits for another, as in a rotation, is not complete."""
         etcd = yield self.started("--fsync-in=reactor")
         wal, durable, saving = etcd.member.node.wal, Deferred(), Deferred()
@@ -952,7 +952,7 @@ class DefragmentationTests(ServiceCase):
         self.assertNotEqual(inode, store.stat().st_ino)
 
     @inlineCallbacks
-    def test_member_stops_if_defragmentation_leaves_the_active_store_in_doubt(self) -> Any:
+    def test_member_stops_if_defragmentation_cannot_tell_which_store_file_is_active(self) -> Any:
         failures: list[Failure] = []
         etcd = yield self.started(on_fatal=failures.append)
         yield put(etcd, b"a")

@@ -66,7 +66,7 @@ class CanonicalRequestTests(APICase):
         self.refused("/etcdserverpb.Auth/UserChangePassword", request)
         self.assertEqual([], self.running.failures)
 
-    def test_mistyped_field_is_stripped_at_every_nesting_depth(self):
+    def test_reencoding_a_txn_drops_fields_of_the_wrong_wire_type_at_every_depth(self):
         clean, dirty = (field(0x12, field(0x12, put)) for put in (b"\n\x01k", b"\n\x01k\x10\x01"))
         for depth in range(49):
             self.assertEqual(clean, kinds.canonical_encoding(pb.TxnRequest.FromString(dirty)), depth)

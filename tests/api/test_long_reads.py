@@ -35,7 +35,7 @@ class LongReadTests(APICase):
         self.methods[b"/etcdserverpb.KV/Range"].unary(call, request.SerializeToString())
         return call
 
-    def test_large_range_read_overtakes_the_queued_reads_of_another_connection(self) -> None:
+    def test_large_range_read_does_not_wait_behind_another_connections_queued_reads(self) -> None:
         """The waiting lists hold few transactions, and are complete although they were restarted."""
         connection, order = FakeConnection(), []
         calls = [self.list_keys(KEYS, connection) for _ in range(40)] + [

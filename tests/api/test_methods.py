@@ -131,7 +131,7 @@ class MetadataTests(APICase):
 class DeferredResponseTests(SynchronousTestCase):
     """Completing a call from a Deferred."""
 
-    def test_deferred_result_becomes_the_reply_and_etcd_error_the_status(self) -> None:
+    def test_handler_deferred_sends_its_result_as_reply_or_its_error_as_grpc_status(self) -> None:
         for result, replied, status in (
             (b"yes", b"yes", None),
             (CompactedError(), None, (Code.OUT_OF_RANGE, CompactedError.message)),

@@ -68,7 +68,7 @@ class MetricsTests(SynchronousTestCase):
         self.running.end_turn()
         self.assertEqual(3, samples(self.metrics.text())["etcd_debugging_mvcc_keys_total"])
 
-    def test_whole_sample_values_are_printed_without_a_fraction(self):
+    def test_integer_metric_values_are_printed_without_a_decimal_point(self):
         """Help texts, labels and other values are unchanged."""
         family = gauges("a", "Since 1.0", [({"v": "3.0"}, value) for value in (10, -1, 1.05, 2e6)])
         lines = render_registry(SimpleNamespace(collect=lambda: [family])).decode().splitlines()

@@ -165,7 +165,7 @@ class AlarmTests(ApplierCase):
                 self.assertRaises(CorruptError, self.apply, kind, message)
         self.assertIsInstance(self.apply(kinds.ALARM, REQUESTS["alarm"][0]), bytes)
 
-    def test_quota_applier_reports_costs_without_rejecting_requests(self) -> None:
+    def test_quota_applier_accounts_for_store_growth_but_never_rejects_a_request(self) -> None:
         """Rejecting at apply time would make members diverge."""
         spent: list[int] = []
         self.applier = QuotaApplier(self.store.applier, spent.append)

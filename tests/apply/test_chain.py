@@ -33,7 +33,7 @@ class ChainTests(SynchronousTestCase):
         )
         self.assertEqual(["one", "two", "store", "request", "context"], applier.apply("request", "context"))
 
-    def test_empty_chain_is_the_store_applier_itself(self) -> None:
+    def test_applier_chain_without_wrappers_returns_the_store_applier_unchanged(self) -> None:
         store = NamedApplier("store")
         self.assertIs(store, chain(store))
 

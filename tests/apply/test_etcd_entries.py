@@ -104,7 +104,7 @@ class EtcdEntryTests(APICase):
             self.running.end_turn()
             self.assertEqual(offset in (0, 1), call.replied is not None, offset)
 
-    def test_request_over_a_limit_is_rejected_before_it_is_proposed(self):
+    def test_overlong_or_non_utf8_name_or_too_deep_txn_is_rejected_before_proposal(self):
         index = self.member.applied_index
         user = pb.AuthUserAddRequest(name=LONG_NAME, options={"no_password": True})
         for method, request, expected in (
@@ -117,7 +117,7 @@ class EtcdEntryTests(APICase):
         self.assertEqual(index, self.member.applied_index)
         self.assert_applied(etcd_entry() + b"\x32" + varint(len(nested(49))) + nested(49))
 
-    def test_committed_entry_over_a_limit_stops_the_member(self):
+    def test_committed_entry_with_an_invalid_role_name_or_too_deep_txn_stops_the_member(self):
         """A leader drops such a proposal from etcd, so only an etcd leader can commit one."""
         for data, expected in (
             (etcd_entry(auth_role_add={"name": LONG_NAME}), "delete that user or role"),

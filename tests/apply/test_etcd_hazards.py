@@ -30,7 +30,7 @@ def nested_txn(*success, failure=()):
 
 
 class HazardTests(SynchronousTestCase):
-    def test_txn_is_flagged_only_if_it_puts_a_key_after_an_open_ended_delete_covering_it(self):
+    def test_txn_is_unsafe_for_etcd_only_if_it_puts_a_key_after_an_open_ended_delete_of_it(self):
         for expected, request in (
             (True, txn(delete(b"k"), put(b"k"))),
             (True, txn(failure=[delete(b"\0"), delete(b"x"), put(b"k")])),

@@ -98,7 +98,7 @@ class RevokeTests(LeaseCase):
         self.assert_rejected(LeaseNotFoundError, lambda: self.member.revoke(A))
         self.assert_rejected(LeaseNotFoundError, lambda: self.member.revoke(0))
 
-    def test_large_revoke_is_invisible_until_its_last_slice(self) -> None:
+    def test_lease_with_many_keys_stays_fully_readable_until_its_revocation_completes(self) -> None:
         """The lease and its keys are removed in the same backend batch."""
         count = 5 * SLICE_KEYS
         for number in range(count):
@@ -157,7 +157,7 @@ class AttachTests(LeaseCase):
             )
         self.assertEqual({}, dict(self.member.lessor.lease_of))
 
-    def test_ignore_flags_on_missing_key_attach_no_lease(self) -> None:
+    def test_put_with_ignore_value_or_ignore_lease_on_a_missing_key_attaches_no_lease(self) -> None:
         self.assert_rejected(KeyNotFoundError, lambda: self.member.put(b"k", ignore_lease=True))
         self.assert_rejected(KeyNotFoundError, lambda: self.member.put(b"k", ignore_value=True, lease=A))
         self.assertEqual([], self.keys(A))
@@ -201,7 +201,7 @@ class AttachTests(LeaseCase):
                 self.member.put(key)
             self.assertEqual({b"k", b"m", b"n"}, self.live_keys(), restart)
 
-    def test_restart_takes_the_lease_from_the_newest_record(self) -> None:
+    def test_restart_attaches_each_key_to_the_lease_of_its_latest_version(self) -> None:
         self.member.put(b"k", lease=A)
         self.member.put(b"gone", lease=A)
         self.member.delete(b"gone")

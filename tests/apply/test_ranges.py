@@ -88,7 +88,7 @@ class BoundsTests(RangeCase):
 
 
 class LimitTests(RangeCase):
-    def test_limit_sets_more_but_does_not_change_count(self) -> None:
+    def test_limited_range_sets_the_more_flag_and_still_counts_all_keys(self) -> None:
         self.assertEqual(("ab", True, 4), self.find(limit=2))
         self.assertEqual(("abc", True, 4), self.find(limit=3))
         for limit in (4, 5, 0, -1, 2**63 - 1, 2**63 - 2, -(2**63)):
@@ -123,7 +123,7 @@ class OrderTests(RangeCase):
             self.assertEqual(descending, self.find(sort_order=DESCEND, sort_target=target)[0])
             self.assertEqual(ascending, self.find(sort_order=NONE, sort_target=target)[0])
 
-    def test_sort_precedes_limit_only_with_an_explicit_order(self) -> None:
+    def test_range_is_fully_sorted_before_the_limit_only_if_sort_order_is_set(self) -> None:
         target = RangeRequest.CREATE
         self.assertEqual(("ca", True, 4), self.find(sort_order=ASCEND, sort_target=target, limit=2))
         self.assertEqual(("db", True, 4), self.find(sort_order=DESCEND, sort_target=target, limit=2))

@@ -150,7 +150,7 @@ class IdTests(SynchronousTestCase):
         data = RequestEncoder(number).encode(kinds.PUT, PutRequest(key=b"k").SerializeToString())
         self.assertEqual(number, kinds.request_id(data))
 
-    def test_request_id_is_zero_for_foreign_or_truncated_entries(self) -> None:
+    def test_request_id_is_zero_for_an_entry_without_a_complete_leading_header(self) -> None:
         header_last = internal_request(5, put=PutRequest(key=b"k")).SerializeToString()
         put = PutRequest(key=b"k").SerializeToString()
         ours = RequestEncoder(5).encode(kinds.PUT, put)

@@ -27,7 +27,7 @@ from twistedetcd.raft.types import Entry
 
 
 class KindTests(SynchronousTestCase):
-    def test_supported_kinds_are_exactly_those_with_a_handler(self) -> None:
+    def test_supported_raft_request_types_are_exactly_those_with_an_apply_handler(self) -> None:
         """A leader checks forwarded proposals against this set before it appends them."""
         self.assertEqual(kinds.SUPPORTED_KINDS, set(ApplierHarness().applier._handlers_by_kind))
 
@@ -70,11 +70,11 @@ class PutTests(StoreCase):
         [item] = self.member.stack.items()
         self.assertEqual((b"k", b"1", 2, 3, 2), _fields(item))
 
-    def test_ignore_flags_require_an_existing_key(self) -> None:
+    def test_put_with_ignore_value_or_ignore_lease_fails_on_a_missing_key(self) -> None:
         self.assert_rejected(KeyNotFoundError, b"k", ignore_value=True)
         self.assert_rejected(KeyNotFoundError, b"k", ignore_lease=True, prev_kv=True)
 
-    def test_unknown_lease_is_rejected_before_ignore_flags_are_checked(self) -> None:
+    def test_put_with_ignore_value_reports_an_unknown_lease_before_a_missing_key(self) -> None:
         self.assert_rejected(LeaseNotFoundError, b"k", lease=5)
         self.assert_rejected(LeaseNotFoundError, b"k", lease=5, ignore_value=True)
 
@@ -145,7 +145,7 @@ class ClusterRequestTests(StoreCase):
         parsed = AlarmResponse.FromString(response)
         self.assertEqual((1, 0), (parsed.header.revision, len(parsed.alarms)))
 
-    def test_cluster_version_and_member_attributes_use_no_revision(self) -> None:
+    def test_setting_cluster_version_or_member_attributes_does_not_raise_the_revision(self) -> None:
         self.member.cluster.add(Member(5, ("http://a:2380",)))
         attributes = ClusterMemberAttrSetRequest(member_ID=5)
         attributes.member_attributes.name = "five"

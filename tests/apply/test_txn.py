@@ -106,7 +106,7 @@ class CompareTests(TxnCase):
         self.assertTrue(self.succeeds(compare(Compare.VERSION, UNKNOWN, b"x")))
         self.assertFalse(self.succeeds(compare(Compare.VALUE, UNKNOWN, b"x")))
 
-    def test_operand_for_another_target_counts_as_zero_or_empty(self) -> None:
+    def test_compare_uses_zero_or_empty_if_its_operand_does_not_match_its_target(self) -> None:
         self.assertEqual([GREATER, NOT_EQUAL], self.matching_operators(Compare.MOD, b"b", version=4))
         self.assertEqual([GREATER, NOT_EQUAL], self.matching_operators(Compare.VALUE, b"b", version=2))
 
@@ -164,7 +164,7 @@ class ValidationTests(TxnCase):
         self.assert_rejected(CompactedError, op_put(b"x"), op_range(b"a", revision=-1))
         self.member.txn(op_put(b"x"), op_range(b"a", revision=3), op_range(b"a", revision=4))
 
-    def test_uncompacted_store_accepts_revision_minus_one_but_no_lower(self) -> None:
+    def test_txn_range_on_an_uncompacted_store_accepts_revision_minus_one_but_no_lower(self) -> None:
         """In a transaction a negative revision is compared with the compact revision, which starts at -1."""
         self.member.txn(op_put(b"x"), op_range(b"a", revision=-1))
         self.assert_rejected(CompactedError, op_put(b"x"), op_range(b"a", revision=-2))
@@ -174,7 +174,7 @@ class ValidationTests(TxnCase):
             self.assert_rejected(KeyNotFoundError, op_put(b"y"), op_put(b"x", **{field: True}))
             self.assert_rejected(KeyNotFoundError, op_put(b"x"), op_txn(op_put(b"x", **{field: True})))
 
-    def test_unknown_lease_is_rejected_after_ignore_flags_are_checked(self) -> None:
+    def test_txn_put_with_ignore_value_reports_a_missing_key_before_an_unknown_lease(self) -> None:
         """A put outside a transaction is checked in the opposite order."""
         self.assert_rejected(LeaseNotFoundError, op_put(b"x"), op_put(b"a", lease=5))
         self.assert_rejected(LeaseNotFoundError, op_put(b"x"), op_put(b"a", lease=5, ignore_value=True))
@@ -206,7 +206,7 @@ class ValidationTests(TxnCase):
             self.assert_rejected(KeyNotFoundError, op_delete(b"a", b"c"), op_txn(op_txn(keep)))
             self.assert_rejected(KeyNotFoundError, op_put(b"b"), op_txn(op_delete(b"b")), op_txn(keep))
 
-    def test_ignore_value_works_on_key_recreated_or_missed_by_deletes(self) -> None:
+    def test_ignore_value_put_succeeds_if_its_txn_recreated_or_never_deleted_the_key(self) -> None:
         keep = op_put(b"b", ignore_value=True)
         self.member.txn(op_delete(b"a", b"\0"), op_txn(op_put(b"b", b"3")), op_txn(keep))
         self.assertEqual({b"b": b"3"}, self.values())

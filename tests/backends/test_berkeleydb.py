@@ -63,7 +63,7 @@ class BerkeleyDBConformanceTests(BackendKit, SynchronousTestCase):
         self.backend.write({BUCKET: dict.fromkeys(keys)})
         self.assertLessEqual(self.backend.size_in_use_bytes(), 8 * 4096)
 
-    def test_space_overhead_is_bounded_just_above_overflow_thresholds(self):
+    def test_file_growth_is_bounded_for_values_that_just_overflow_a_page(self):
         for length in (1100, 2100, 4200):
             before = self.backend.size_bytes()
             self.backend.write({BUCKET: {b"%d%013d" % (length, n): bytes(length) for n in range(300)}})
@@ -112,7 +112,7 @@ class LegacyLayoutTests(BerkeleyDBConformanceTests):
             tree.close()
         return super().open_in(directory)
 
-    def test_legacy_file_keeps_values_unfragmented(self):
+    def test_large_value_stays_one_record_in_a_file_of_an_earlier_release(self):
         """An earlier release must still be able to read the file."""
         self.write(a="v" * 1100)
         self.close_all()

@@ -132,7 +132,7 @@ class RunValidationTests(SynchronousTestCase):
             ["the responses had 100 bytes, not 101"], validate_run(self.outcome(), 10, 0, 0, 101)
         )
 
-    def test_generator_above_70_percent_of_a_core_invalidates_the_run(self) -> None:
+    def test_load_generator_using_over_70_percent_cpu_invalidates_the_run(self) -> None:
         self.assertEqual([], validate_run(self.outcome(share=0.7), 10, 10, 10, 0))
         self.assertEqual(["generator"], validate_run(self.outcome(share=0.71), 10, 10, 10, 0))
 
@@ -190,11 +190,11 @@ class MessagesTests(SynchronousTestCase):
 class RowsTests(SynchronousTestCase):
     """Selecting rows by name."""
 
-    def test_rows_are_selected_case_insensitively_in_report_order(self) -> None:
+    def test_workloads_are_selected_by_case_insensitive_name_in_report_order(self) -> None:
         self.assertEqual(["P1", "P3"], [row.name for row in select("p3, P1")])
         self.assertEqual(list(ROWS), select(""))
 
-    def test_unknown_row_name_is_an_error(self) -> None:
+    def test_selecting_an_unknown_workload_name_is_an_error(self) -> None:
         self.assertIn("no row P99", str(self.assertRaises(BenchError, select, "P1,P99")))
 
     def test_hot_key_workloads_all_use_the_same_key(self) -> None:
@@ -206,7 +206,7 @@ class RowsTests(SynchronousTestCase):
 class WatchTests(SynchronousTestCase):
     """The watch benchmarks."""
 
-    def test_watch_rows_are_selected_by_name_like_other_rows(self) -> None:
+    def test_watch_and_follower_workloads_can_be_selected_by_name(self) -> None:
         self.assertEqual([FANOUT, LATENCY], select_among(WATCH_ROWS, "p11,P10,P1"))
         self.assertEqual(list(WATCH_ROWS), select_among(WATCH_ROWS, ""))
         self.assertEqual([AT_FOLLOWER], select_among(FOLLOWER_ROWS, "F1,P10"))
@@ -221,7 +221,7 @@ class WatchTests(SynchronousTestCase):
             ]
             self.assertEqual(20, sum(counts), size)
 
-    def test_data_of_open_streams_is_returned_only_once(self) -> None:
+    def test_response_parser_returns_each_streams_buffered_data_only_once(self) -> None:
         inbox = ResponseParser()
         inbox.receive(frame(DATA, 0, 1, b"a") + frame(DATA, 0, 1, b"b") + frame(DATA, 0, 3, b"c"))
         self.assertEqual({1: b"ab", 3: b"c"}, inbox.take_bodies())
@@ -270,7 +270,7 @@ class ClusterTests(SynchronousTestCase):
         self.assertEqual({Table.CLUSTER}, {row.table for row in rows.values()})
         self.assertEqual(["P9"], [name for name, row in rows.items() if row.at_follower])
 
-    def test_failover_result_compares_median_times(self) -> None:
+    def test_failover_goal_is_met_only_if_the_median_time_is_no_worse_than_etcds(self) -> None:
         self.assertEqual([FAILOVER], select_among(FAILOVER_ROWS, "p7,e1"))
         result = LargeResult(FAILOVER, [1000.0, 1500.0, 2000.0], [1400.0, 1100.0, 9000.0])
         self.assertTrue(result.met)
@@ -301,15 +301,15 @@ class ReportTests(SynchronousTestCase):
         etcd = [run(etcd) for etcd, _ in pairs]
         return Result(ROWS[0], etcd, [run(ours, problems=problems) for _, ours in pairs])
 
-    def test_ratios_compare_rates_of_the_same_round(self) -> None:
+    def test_throughput_ratio_to_etcd_is_computed_separately_for_each_round(self) -> None:
         result = self.result((100, 200), (200, 200), (50, 150))
         self.assertEqual([2.0, 1.0, 3.0], result.ratios)
         self.assertEqual("yes", report.met(result))
 
-    def test_median_ratio_decides_whether_the_goal_is_met(self) -> None:
+    def test_throughput_goal_is_missed_if_the_median_ratio_to_etcd_is_too_low(self) -> None:
         self.assertEqual("no", report.met(self.result((100, 199), (100, 120), (100, 500))))
 
-    def test_invalid_row_meets_no_goal_and_shows_its_reason(self) -> None:
+    def test_invalid_benchmark_result_is_reported_as_invalid_with_its_reason(self) -> None:
         busy = self.result((100, 900), problems=("generator",))
         wrong = self.result((100, 900), problems=("generator", "the revision grew by 1, not 2"))
         self.assertEqual("invalid: generator", report.met(busy))
@@ -399,7 +399,7 @@ class DynamicTableEncoderTests(SynchronousTestCase):
         self.assertEqual(len(headers), len(block))
         self.assertEqual(headers, decoder.decode(block))
 
-    def test_timeout_values_are_distinct_and_just_under_ten_seconds(self) -> None:
+    def test_generated_grpc_timeouts_are_distinct_and_just_under_ten_seconds(self) -> None:
         values = list(itertools.islice(timeouts(), TIMEOUTS))
         self.assertEqual(TIMEOUTS, len(set(values)))
         self.assertTrue(all(9 <= int(value[:-1]) / 1e6 < 10 and value[-1:] == b"u" for value in values[:999]))
@@ -476,7 +476,7 @@ class StartTests(SynchronousTestCase):
 class KubernetesTests(SynchronousTestCase):
     """The workloads that imitate how Kubernetes updates, watches and lists pods."""
 
-    def test_pod_generators_count_every_update_and_complete_list(self) -> None:
+    def test_kubernetes_load_generators_count_every_pod_update_and_complete_pod_list(self) -> None:
         directory = Path(self.mktemp())
         with ChildProcesses() as children:
             server = start(children, our_program(""), directory)
@@ -650,7 +650,7 @@ class ProcessesTests(SynchronousTestCase):
         [process] = started
         self.assertEqual(-9, getattr(process, "returncode", None))
 
-    def test_finish_returns_outputs_in_spawn_order(self) -> None:
+    def test_child_process_outputs_are_returned_in_spawn_order(self) -> None:
         with ChildProcesses() as children:
             processes = [children.spawn(["sh", "-c", f"read x; echo {n}"], stdin=-1) for n in (1, 2)]
             for process in reversed(processes):

@@ -23,10 +23,10 @@ class BenchRaftTests(SynchronousTestCase):
             cluster.write([b"y"])
             self.assertEqual(before + 8, cluster.applied)
 
-    def test_row_shows_cost_per_entry_with_spread_and_per_batch(self) -> None:
+    def test_table_row_shows_median_min_and_max_cost_per_entry_and_cost_per_batch(self) -> None:
         self.assertEqual("| 3 | 10 | 2.50 (2.00..4.00) | 25 |", row(Cost(3, 10, 2.5, 2.0, 4.0)))
 
-    def test_median_cost_is_positive_and_within_the_spread(self) -> None:
+    def test_median_cost_per_entry_is_positive_and_between_minimum_and_maximum(self) -> None:
         cost = measure(1, 10, rounds=3, entries=20)
         self.assertTrue(0 < cost.low <= cost.median <= cost.high)
 

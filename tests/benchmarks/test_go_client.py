@@ -26,7 +26,7 @@ SUMMARY = (
 
 
 class GoClientTests(SynchronousTestCase):
-    def test_summary_ignores_failures_and_combines_reads_and_writes(self):
+    def test_go_benchmark_output_parser_skips_failures_and_sums_reads_and_writes(self):
         self.assertEqual((200, 1500, 0.5, 2), parse_summary(SUMMARY + ERRORS))
         self.assertEqual((400, 3000, 0.5, 3), parse_summary(SUMMARY + SUMMARY.replace("0.002", "0.003")))
         self.assertIn("timed out", str(self.assertRaises(BenchError, parse_summary, ERRORS)))
@@ -77,7 +77,7 @@ class GoClientTests(SynchronousTestCase):
 
 
 class InvalidRunTests(SynchronousTestCase):
-    def test_invalid_watch_row_makes_the_exit_status_1(self):
+    def test_benchmark_exits_with_status_1_if_a_watch_result_is_invalid(self):
         self.patch(sys, "stdout", io.StringIO())
         for name, value in (("find_h2load", ""), ("first_line", ""), ("find_etcds", []), ("host_info", {})):
             self.patch(command, name, mock.Mock(return_value=value))

@@ -22,7 +22,7 @@ class TimedPollerTests(SynchronousTestCase):
         self.clock.advance(60)
         return [1]
 
-    def test_longest_iteration_excludes_time_spent_polling(self) -> None:
+    def test_longest_reactor_iteration_time_excludes_time_spent_polling(self) -> None:
         for seconds in (1, 3, 2):
             self.clock.advance(seconds)
             self.assertEqual([1], self.timed.poll())

@@ -24,7 +24,7 @@ class AliasTests(SynchronousTestCase):
     def create_aliases(self, *words: str) -> list[str]:
         return create_aliases(words or [str(self.path)], str(self.programs / "twistedetcd")).splitlines()
 
-    def test_alias_links_installed_programs_and_reports_missing_ones(self) -> None:
+    def test_alias_command_creates_etcd_named_symlinks_and_reports_missing_programs(self) -> None:
         created, skipped, last = self.create_aliases()
         self.assertEqual(f"{self.path}/etcd -> {self.programs}/twistedetcd", created)
         self.assertIn("etcdctl skipped: twistedetcdctl is not installed", skipped)

@@ -74,7 +74,7 @@ class FlagTests(SynchronousTestCase):
 class NumberTests(SynchronousTestCase):
     """Parsing and formatting of numbers and durations."""
 
-    def test_integers_must_fit_64_bits_and_take_prefixes_only_in_base_0(self) -> None:
+    def test_integer_parser_rejects_overflow_and_allows_0x_only_when_detecting_the_base(self) -> None:
         self.assertEqual([8, 255, 2, 1000], [parse_int(text, 0) for text in ("010", "0xff", "0b10", "1_000")])
         self.assertEqual([10, -10, 255], [parse_int("010"), parse_int("-10"), parse_int("fF", 16)])
         for text, base, reason in (

@@ -152,7 +152,7 @@ class LogLineTests(SynchronousTestCase):
         self.assertEqual(["Something else"] * 2, messages["error"])
         self.assertEqual(["twistd 26 starting up", "Something else"] * 2, messages["debug"])
 
-    def test_legacy_port_messages_appear_only_at_debug_level(self) -> None:
+    def test_twisted_port_opened_and_closed_messages_are_logged_only_at_debug_level(self) -> None:
         texts = ("Site (TLS) starting on 2379", "(TCP Port 2379 Closed)", "a plugin is starting")
         for level, expected in (("info", 1), ("debug", 3)):
             self.out = io.StringIO()

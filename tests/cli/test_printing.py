@@ -32,6 +32,6 @@ class TableTests(SynchronousTestCase):
 +----------+--------------------------------+-------+"""
         self.assertEqual(expected, rendered)
 
-    def test_adjacent_lines_are_aligned_until_a_line_without_a_tab(self) -> None:
+    def test_tab_separated_columns_are_aligned_separately_in_each_block_of_lines(self) -> None:
         text = "a\tfirst\nlonger than that\tsecond\n\nb\tthird"
         self.assertEqual("a\t\t\tfirst\nlonger than that\tsecond\n\nb\tthird", align_columns(text))

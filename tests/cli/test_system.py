@@ -24,7 +24,7 @@ class SystemTests(SynchronousTestCase):
     """Process name, reactor and descriptor limit."""
 
     @skipUnless(sys.platform == "linux", "needs /proc")
-    def test_process_takes_its_script_name_and_keeps_arguments_and_environment(self):
+    def test_process_title_becomes_the_script_name_and_keeps_arguments_and_environment(self):
         script = Path(self.mktemp()).absolute().with_name("etcd")
         script.write_text(PRINT_PROCESS_NAME_SCRIPT)
         script.chmod(0o755)

@@ -55,6 +55,6 @@ class WatchdogTests(SynchronousTestCase):
             self.reactor.advance(1.0)
         self.assertEqual([False, False], self.closed_states())
 
-    def test_stopping_cancels_the_timer(self):
+    def test_stopping_the_watchdog_leaves_no_delayed_call(self):
         self.watchdog.stopService()
         self.assertEqual([], self.reactor.getDelayedCalls())

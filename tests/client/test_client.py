@@ -237,7 +237,7 @@ class PrefixTests(ClientCase):
         for empty_key_call in (shop.get(b""), shop.put(b"", b""), shop.txn([], [delete(b"")])):
             self.error_of(empty_key_call, EmptyKeyError)
 
-    def test_prefix_applies_to_locks_and_leases_and_close_spares_the_parent(self) -> None:
+    def test_prefixed_client_prefixes_lock_keys_and_closes_without_closing_its_parent(self) -> None:
         shop = self.client.prefixed(b"shop/")
         lock = self.result(shop.lock(b"L").acquire())
         self.assertTrue(self.result(self.client.lock(b"L").try_acquire()))
@@ -313,13 +313,13 @@ class WatchTests(ClientCase):
         channel.received(WatchResponse(canceled=True, cancel_reason=reason))
         self.failureResultOf(watch.next(), PermissionDeniedError)
 
-    def test_cancelling_a_mirror_before_it_loads_ends_the_iteration(self) -> None:
+    def test_cancelling_a_key_range_mirror_before_its_initial_load_ends_iteration(self) -> None:
         mirror = self.client.mirror(*prefix(b""))
         waiting = Deferred.fromCoroutine(mirror.__anext__())
         mirror.cancel()
         self.error_of(waiting, StopAsyncIteration)
 
-    def test_compaction_fails_a_watch_but_a_mirror_yields_the_differences(self) -> None:
+    def test_compaction_fails_a_watch_but_a_key_range_mirror_reloads_and_yields_changes(self) -> None:
         for number in range(5):
             self.result(self.client.put(b"k", b"%d" % number))
         self.result(self.client.compact(5))

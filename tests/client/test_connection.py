@@ -284,7 +284,7 @@ class GoawayTests(ConnectionCase):
         self.successResultOf(accepted)
         self.assertTrue(self.transport.disconnecting)
 
-    def test_retired_connection_closes_after_its_last_rpc(self) -> None:
+    def test_draining_connection_closes_after_its_last_rpc_completes(self) -> None:
         call = self.connection.call(PUT, PutRequest())
         self.connection.retire()
         self.assertFalse(self.transport.disconnecting)

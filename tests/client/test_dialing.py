@@ -79,7 +79,7 @@ class DialerTests(SynchronousTestCase):
         self.assertTrue(transport.disconnecting)
         return sent
 
-    def test_scheme_decides_on_tls_and_otherwise_the_options_do(self) -> None:
+    def test_tls_is_used_for_https_and_for_schemeless_endpoints_with_tls_options(self) -> None:
         for scheme, tls, is_secure in (
             ("", None, False),
             ("", TLS_OPTIONS, True),

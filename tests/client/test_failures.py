@@ -94,7 +94,7 @@ class LockTests(ClusterClientCase):
 
 
 class LeaseTests(ClusterClientCase):
-    def test_lease_loss_fails_both_running_and_later_work(self):
+    def test_running_and_later_tasks_tied_to_a_lost_lease_fail_with_session_expired(self):
         """Cancelling one wait affects no other."""
 
         async def work():
@@ -110,7 +110,7 @@ class LeaseTests(ClusterClientCase):
         for pending in (working, lease.during(work()), lease.during(Deferred())):
             self.failureResultOf(pending, errors.SessionExpiredError)
 
-    def test_first_ttl_counts_from_the_grant_request(self):
+    def test_client_measures_lease_expiry_from_when_it_sent_the_grant_request(self):
         clock = Clock()
         lease = Lease(mock.Mock(), clock, 1, 5, requested_at=-2)
         clock.advance(3)
@@ -128,7 +128,7 @@ class WatchTests(ClusterClientCase):
         self.assertEqual(3001, channel.open.call_count)
         self.assertNoResult(watch.ended)
 
-    def test_watch_lives_while_it_is_referenced_or_awaited(self):
+    def test_garbage_collection_ends_an_unreferenced_watch_but_not_an_awaited_one(self):
         """``each`` also accepts a coroutine function."""
         seen = []
 

@@ -83,7 +83,7 @@ class QueryTests(InspectionCase):
             self.assertEqual(keys, list(walk(revision=revision)))
             self.assertEqual([key for key in keys if b"a" in key], list(walk(revision=revision, search=b"a")))
 
-    def test_changes_lists_the_readable_history_newest_first(self):
+    def test_changes_rpc_lists_changes_to_keys_the_user_may_read_newest_first(self):
         for key, is_prefix in ((b"", True), (b"a", True), (b"b", False), (b"/", False), (b"z", False)):
             found = self.pages("Changes", ChangesRequest(key=key, is_prefix=is_prefix, limit=3), "revision")
             matching = [
@@ -100,7 +100,7 @@ class QueryTests(InspectionCase):
                 ],
             )
 
-    def test_usage_rows_sum_the_readable_records_under_each_prefix(self):
+    def test_space_usage_sums_the_sizes_of_keys_the_user_may_read_per_prefix(self):
         """Compaction removes the history bytes."""
         live = {
             kv.key: kv.ByteSize()
@@ -194,7 +194,7 @@ class ClusterTests(InspectionCase):
         for age in (timedelta(hours=1), timedelta(hours=-1)):
             self.assertRaises(UnknownTimeError, self.wait, self.client.diff("k", since=age))
 
-    def test_member_records_no_time_for_writes_that_it_missed(self):
+    def test_member_records_no_timestamp_for_revisions_written_while_it_was_unavailable(self):
         """This holds for a leader or follower that was down, paused or partitioned."""
         cluster = self.cluster
         for fault in (cluster.crash, cluster.pause, lambda name: cluster.partition([name])):

@@ -62,14 +62,14 @@ class RetryActionTests(SynchronousTestCase):
         self.assertIs(FAIL, retry_action(UnansweredError("x"), PUT, False, False))
         self.assertIs(REPEAT, retry_action(UnansweredError("x"), RANGE, True, False))
 
-    def test_multi_step_rpc_is_retried_only_if_it_was_never_sent(self) -> None:
+    def test_lock_campaign_and_promote_rpcs_are_retried_only_if_never_sent(self) -> None:
         """Its first step may have been executed before the second was rejected."""
         for path in (LOCK, PROMOTE, "/v3electionpb.Election/Campaign"):
             for code, text, *_ in SERVER_ERRORS:
                 self.assertIs(FAIL, retry_action(EtcdError.told(code, text), path, False, True), (path, text))
             self.assertIs(REPEAT, retry_action(UnsentError("x"), path, False, True))
 
-    def test_only_an_old_auth_revision_is_retried_without_a_password(self) -> None:
+    def test_client_without_a_password_retries_no_auth_error_but_old_auth_revision(self) -> None:
         for text, action in (
             ("etcdserver: revision of auth store is old", REPEAT),
             ("etcdserver: invalid auth token", FAIL),

@@ -137,7 +137,7 @@ class AddTests(ChangesCase):
 
 
 class PromoteTests(ChangesCase):
-    def test_promoted_learner_keeps_its_attributes_and_frees_its_slot(self) -> None:
+    def test_promoted_learner_keeps_its_attributes_and_allows_adding_another_learner(self) -> None:
         self.apply(add_change(LEARNER))
         self.cluster.set_attributes(LEARNER.id, "three", ("http://d:2379",))
         self.apply(promote_change(LEARNER.id))

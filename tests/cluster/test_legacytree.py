@@ -89,7 +89,7 @@ class LegacyTreeTests(SynchronousTestCase):
         found = decode_membership(json.dumps(etcd_dump()).encode())
         self.assertEqual(Membership([LEARNER, VOTER], [REMOVED], "3.5.0"), found)
 
-    def test_encoded_tree_matches_etcd_except_for_indexes(self) -> None:
+    def test_encoded_v2_store_membership_matches_etcds_except_for_indexes(self) -> None:
         ours = json.loads(encode_membership([LEARNER, VOTER], [REMOVED], "3.5.0"))
         self.assertEqual(without_indexes(etcd_dump()["Root"]), without_indexes(ours["Root"]))
         self.assertEqual(2, ours["CurrentVersion"])

@@ -53,7 +53,7 @@ class AddTests(ReconfigCase):
                     )
                     self.assert_refusal(expected, actual, (voters, started, connected_count))
 
-    def test_adding_learner_needs_only_enough_connected_voters(self) -> None:
+    def test_adding_learner_needs_enough_voters_connected_even_if_none_has_started(self) -> None:
         for voters, needed in {1: 1, 2: 2, 3: 3, 4: 3, 5: 4}.items():
             for connected_count in range(1, voters + 1):
                 actual = check_add_member(cluster(voters, 0), set(range(1, connected_count + 1)), True)
@@ -72,7 +72,7 @@ class AddTests(ReconfigCase):
 class RemoveTests(ReconfigCase):
     """The remaining voters must have a quorum."""
 
-    def test_removal_needs_a_started_quorum_of_the_remaining_voters(self) -> None:
+    def test_member_removal_is_rejected_unless_most_remaining_voters_have_started(self) -> None:
         for voters, needed in {1: 1, 2: 1, 3: 2, 4: 2, 5: 3}.items():
             for started in range(voters):
                 # Remove the last voter, which has not started.
@@ -102,7 +102,7 @@ class RemoveTests(ReconfigCase):
     def test_learner_can_always_be_removed(self) -> None:
         self.assert_refusal(None, check_remove_member(LEARNER, cluster(1, 0), {1}, {1}), "learner")
 
-    def test_removing_unknown_member_still_needs_a_started_quorum(self) -> None:
+    def test_removing_unknown_member_is_rejected_unless_most_voters_have_started(self) -> None:
         """The unknown ID is reported at apply time, which needs a quorum."""
         self.assert_refusal(None, check_remove_member(50, cluster(3, 2), {1}, {1}), "two of three")
         self.assert_refusal(
@@ -111,7 +111,7 @@ class RemoveTests(ReconfigCase):
 
 
 class PromoteTests(ReconfigCase):
-    def test_promotion_needs_a_started_quorum_of_the_enlarged_cluster(self) -> None:
+    def test_learner_promotion_is_rejected_if_too_few_voters_have_started_for_quorum(self) -> None:
         for voters, needed in {1: 1, 2: 1, 3: 2, 4: 2, 5: 3}.items():
             for started in range(voters + 1):
                 actual = check_promote_learner(cluster(voters, started))

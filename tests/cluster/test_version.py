@@ -76,7 +76,7 @@ class DowngradeTests(SynchronousTestCase):
         self.assertIsNone(decide_cluster_version(servers, V35, V35))
         self.assertEqual(V36, decide_cluster_version(servers, V35), "once it is cancelled")
 
-    def test_downgrade_needs_all_members_known_and_one_minor_above_target(self) -> None:
+    def test_cluster_version_drops_only_if_all_members_report_one_minor_above_the_target(self) -> None:
         self.assertIsNone(decide_cluster_version({1: V36, 2: None}, V36, V35))
         self.assertIsNone(decide_cluster_version({1: Version(3, 7), 2: Version(3, 7)}, V36, V35))
         self.assertIsNone(decide_cluster_version({1: V36}, V36, Version(3, 4)))

@@ -6,7 +6,7 @@ from twistedetcd.errors import BadAnswerError, Code, EtcdError
 
 
 class ReleasedMessageTests(SynchronousTestCase):
-    def test_released_and_current_text_of_a_malformed_peer_message_select_the_same_class(self):
+    def test_old_and_new_wording_of_the_bad_peer_response_error_map_to_one_exception(self):
         released = "twistedetcd: a member of this cluster speaks in a way that another does not understand"
         for message in (released, BadAnswerError.message):
             self.assertIsInstance(EtcdError.told(Code.INTERNAL, message), BadAnswerError)

@@ -18,7 +18,7 @@ class MovedTests(SynchronousTestCase):
         ]
         self.assertEqual([], [name for name in names if find_spec(name) is None])
 
-    def test_alias_is_the_same_object_as_its_target(self):
+    def test_old_module_and_attribute_names_resolve_to_the_same_objects_as_the_new_ones(self):
         """The target keeps its own name."""
         for old, new in {**MODULES, "ctl.keys": "cli.ctl.keys"}.items():
             module = import_module(f"twistedetcd.{old}")

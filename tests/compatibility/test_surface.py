@@ -37,7 +37,7 @@ def accepts(new, old):
 
 
 class SurfaceTests(SynchronousTestCase):
-    def test_every_released_name_resolves_and_accepts_its_old_calls(self):
+    def test_public_names_of_earlier_releases_still_exist_with_compatible_signatures(self):
         self.assertGreater(len(LINES), 1000)
         broken = []
         for name, *old in LINES:
@@ -61,7 +61,7 @@ class SurfaceTests(SynchronousTestCase):
         for new in (["x", "b="], ["b=", "a="], ["a", "b"], ["a", ":b="], ["a", "b=", ":c"], ["a"]):
             self.assertFalse(accepts(new, ["a", "b="]), new)
 
-    def test_secure_factory_refused_method_accepts_either_a_host_or_an_address(self):
+    def test_tls_handshake_refusal_can_be_reported_with_a_host_string_or_an_address(self):
         reported = []
         arguments = CertificateOptions(), Factory(), lambda *report: reported.append(report), Clock()
         factory = resolve("twistedetcd.protocols.handshakes.SecureFactory")(*arguments)

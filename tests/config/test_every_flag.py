@@ -180,7 +180,7 @@ class EveryFlagTests(SynchronousTestCase):
         self.assertEqual(parse_as_flags({}), parse_as_flags(dict.fromkeys(unset.split(), "")))
         self.assertEqual(parse_as_flags({}), parse(["--config-file=f"], {}, lambda path: "log-outputs: []"))
 
-    def test_unusual_values_are_accepted_or_rejected_in_one_line_naming_the_flag(self) -> None:
+    def test_any_error_for_an_unusual_flag_value_is_one_line_that_names_the_flag(self) -> None:
         special = {flag.name for flag in FLAGS_WITHOUT_CONFIG_FIELD}
         for flag in FLAGS.values():
             if flag.name in special:

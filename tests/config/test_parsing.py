@@ -329,7 +329,7 @@ class FileTests(ConfigErrorCase):
         self.assertEqual("m1", parsed(file='{\n\t"name": "m1"\n}').name)
         self.assertEqual("m1", parsed(file="{name: m1}").name)
 
-    def test_builtin_open_can_read_the_config_file_in_any_yaml_encoding(self) -> None:
+    def test_config_file_on_disk_is_read_as_utf8_with_or_without_bom_or_as_utf16(self) -> None:
         for text in ("name: m\u00fc", '{\n\t"name": "m\u00fc"\n}'):
             for encoding in ("utf-8", "utf-8-sig", "utf-16"):
                 path = self.mktemp()
@@ -443,7 +443,7 @@ class EtcdFlagCompatibilityTests(ConfigErrorCase):
         ):
             self.assertIn(" has no effect: ", parsed(argument).warnings[-1])
 
-    def test_all_alpha_enables_the_gates_not_set_explicitly(self) -> None:
+    def test_all_alpha_feature_gate_enables_alpha_gates_that_are_not_set_explicitly(self) -> None:
         gates = parsed("--feature-gates=AllAlpha=true,LeaseCheckpointPersist=false").feature_gates
         self.assertIn("InitialCorruptCheck=true", gates)
         self.assertNotIn("LeaseCheckpointPersist=true", gates)
@@ -471,7 +471,7 @@ class EtcdFlagCompatibilityTests(ConfigErrorCase):
             ConfigError, parsed, "--auto-compaction-mode=revision", "--auto-compaction-retention=1h"
         )
 
-    def test_zero_value_selects_the_default(self) -> None:
+    def test_zero_quota_snapshot_count_batch_limit_or_stream_limit_means_the_default(self) -> None:
         self.assertEqual(parsed(), parsed("--quota-backend-bytes=0", "--snapshot-count=0"))
         self.assertEqual(parsed(), parsed("--backend-batch-limit=0", "--max-concurrent-streams=0"))
         self.assertEqual(parsed(), parsed("--feature-gates=TxnModeWriteWithSharedBuffer=true,AllBeta=0"))

@@ -148,16 +148,16 @@ class DefragmentationTests(PowerLossCase):
 
         self.check(defragment_and_write, after_restart)
 
-    def test_lmdb_keeps_earlier_and_later_writes(self):
+    def test_power_loss_during_lmdb_defragmentation_loses_no_write(self):
         self.start()
         self.check_defragmentation("lmdb")
 
-    def test_lmdb_in_the_layout_of_earlier_releases_keeps_earlier_and_later_writes(self):
+    def test_power_loss_during_defragmentation_of_an_old_lmdb_layout_loses_no_write(self):
         self.start()
         self.db.rename(self.snap / "db.lmdb")
         self.check_defragmentation("lmdb")
 
-    def test_plugin_keeps_earlier_and_later_writes(self):
+    def test_power_loss_during_plugin_backend_defragmentation_loses_no_write(self):
         self.start("plugin")
         self.check_defragmentation("plugin")
 
@@ -200,7 +200,7 @@ class NewMemberTests(PowerLossCase):
 
         self.check_command(("snapshot", "restore", self.db, "--skip-hash-check"), wal_dir, check_member)
 
-    def test_restore_is_complete_or_repeatable(self):
+    def test_snapshot_restore_hit_by_power_loss_is_complete_or_can_be_rerun(self):
         self.check_restore()
 
     def test_restore_over_an_interrupted_one_with_separate_wal_is_complete_or_repeatable(self):
@@ -210,7 +210,7 @@ class NewMemberTests(PowerLossCase):
         (wal / STAGING_MARKER).touch()
         self.check_restore(wal)
 
-    def test_import_with_separate_wal_is_complete_or_repeatable(self):
+    def test_import_with_separate_wal_hit_by_power_loss_is_complete_or_can_be_rerun(self):
         def check_member(disk):
             self.assertEqual((STATE, ENTRIES), (disk.recovered.hard_state, disk.recovered.entries))
 

@@ -187,7 +187,7 @@ class RestartTests(DiskCase):
             self.startup_error(), "the backend has applied entry 3[0-9], but the WAL ends at [0-9]+: "
         )
 
-    def test_crash_before_the_first_save_bootstraps_the_same_member_again(self) -> None:
+    def test_crash_before_the_first_raft_state_is_saved_keeps_the_member_identity(self) -> None:
         member = DiskMember(self.files)
         identity = member.disk.identity
         self.crash()
@@ -423,7 +423,7 @@ class KnownFailureTests(DiskCase):
                 found = restarted.revisions()
                 self.assertEqual(self.acknowledged, {key: found.get(key) for key in self.acknowledged}, step)
 
-    def test_snapshot_without_a_wal_record_is_ignored_for_the_previous_one(self) -> None:
+    def test_restart_uses_the_previous_snapshot_if_the_latest_has_no_wal_record(self) -> None:
         member = self.start()
         self.put(member, 30)
         before = member.snapshots.snapshot_index

@@ -33,7 +33,7 @@ def has_member_path(source):
 
 
 class OwnershipTests(SynchronousTestCase):
-    def test_no_other_module_builds_a_member_path(self):
+    def test_only_the_data_directory_module_builds_paths_to_the_member_directory(self):
         modules = Path(twistedetcd.__file__).parent.rglob("*.py")
         candidates = [path for path in modules if re.search("[\"'/]member[\"'/.]", path.read_text())]
         builders = [path for path in candidates if has_member_path(path.read_text())]

@@ -44,7 +44,7 @@ class AsyncioTests(ServerMixin, SynchronousTestCase):
         self.assertEqual([2, 3], [asyncio.run(put()), asyncio.run(put())])
         self.assertRaises(errors.MemberError, asyncio.run, put(listen_client_urls=self.etcd_server.urls))
 
-    def test_mirror_keeps_advancing_after_its_iteration_is_cancelled(self):
+    def test_key_range_mirror_still_receives_updates_after_its_iteration_is_cancelled(self):
         """This holds even while the exception is kept."""
         mirror = self.client.mirror("a")
 
@@ -141,7 +141,7 @@ class TwistedTests(ServerMixin, TestCase):
                 for call in calls:
                     self.assertRaises(errors.WrongThreadError, pool.submit(call).result)
 
-    def test_all_three_clients_have_the_same_documented_methods(self):
+    def test_twisted_asyncio_and_blocking_clients_have_the_same_documented_methods(self):
         for name in {name for name in dir(EtcdClient) if name[0] != "_"} - {"pause"}:
             methods = [getattr(kind, name) for kind in (EtcdClient, aio.Client, sync.Client)]
             self.assertEqual(1, len({tuple(inspect.signature(one).parameters) for one in methods}), name)

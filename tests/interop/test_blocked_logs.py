@@ -65,7 +65,7 @@ class BlockedLogTests(SynchronousTestCase):
         self.assert_serves_and_exits(script("twistd"), "-n", "--logfile=-", "etcd")
 
     @if_long
-    def test_the_exit_waits_for_the_fatal_message_but_not_for_ever(self):
+    def test_exit_waits_a_bounded_time_to_write_the_fatal_message_to_a_full_log_pipe(self):
         """A reader that resumes late still gets the message."""
         self.is_full_at_start = True
         with socket.create_server(("127.0.0.1", self.port)):

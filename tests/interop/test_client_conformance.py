@@ -135,7 +135,7 @@ class ClientSuite:
         self.assertTrue(await done(lock.try_acquire()))
 
     @on_all_clients
-    async def test_leaving_a_block_revokes_the_lease_or_resigns_leadership(self, client):
+    async def test_context_manager_exit_revokes_the_lease_or_resigns_leadership(self, client):
         """Observers also see what a leader proclaims."""
         async with using(await done(client.lease(60))) as lease:
             await done(client.put("a", "", lease.id))

@@ -53,7 +53,7 @@ class FaultTests(ClusterCase):
             load.wait_for_more(PUTS, *members.servers)
         self.stop_load_and_verify(load)
 
-    def test_member_paused_beyond_the_election_timeout_resumes_harmlessly(self) -> None:
+    def test_paused_leader_loses_no_write_and_paused_follower_causes_no_election(self) -> None:
         """A stale leader loses no write, and a follower causes no election."""
         members = self.create_cluster()
         members.start()

@@ -142,7 +142,7 @@ class EtcdCrashingTransactionTests(SynchronousTestCase):
             kvs = self.server.call(f"{KV}Range", RangeRequest(key=b"m")).kvs
             self.assertEqual([b"1"] * left, [kv.value for kv in kvs])
 
-    def test_every_accepted_nesting_depth_can_be_replayed(self) -> None:
+    def test_accepted_deeply_nested_requests_are_replayed_from_the_wal_after_a_kill(self) -> None:
         """A WAL entry adds one level of nesting to the request."""
         group = (b"\x9b\x06", b"\x9c\x06")  # the unknown field 99, which begins and ends
         accepted = 0

@@ -74,7 +74,7 @@ class CommandTests(SynchronousTestCase):
         named = re.findall(r"\]\(docs/([^)]+)\)", table)
         self.assertEqual(sorted(page.name for page in PAGES if page.parent == DOCS), sorted(named))
 
-    def test_readme_application_has_the_member_as_its_service(self) -> None:
+    def test_readme_twistd_example_adds_the_embedded_member_to_its_application(self) -> None:
         _, program = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
         names: dict[str, object] = {}
         exec(compile(program, str(README), "exec"), names)

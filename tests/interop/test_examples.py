@@ -122,7 +122,7 @@ class ClusterTests(ProgramCase):
         done = self.server.call("/etcdserverpb.KV/Range", RangeRequest(key=b"done/", range_end=b"done0"))
         self.assertEqual([b"ONE", b"TWO"], [record.value for record in done.kvs])
 
-    def test_settings_example_follows_changes_and_returns_to_the_default(self) -> None:
+    def test_settings_example_prints_the_updated_value_and_the_default_after_a_delete(self) -> None:
         program = self.example("settings.py", self.server.endpoint)
         self.expect(program, "Hello, world!")
         self.put(b"settings/name", "Zoë".encode())
@@ -131,7 +131,7 @@ class ClusterTests(ProgramCase):
         self.expect(program, "Hello, world!")
         self.end(program)
 
-    def test_locked_example_serializes_commands_and_passes_on_their_results(self) -> None:
+    def test_lock_example_runs_commands_one_at_a_time_and_relays_output_and_exit_status(self) -> None:
         environment = {**ENVIRONMENT, "ETCDCTL_ENDPOINTS": self.server.endpoint}
         log = Path(self.mktemp())
         command = f"echo begin >> {log}; sleep 0.1; echo end >> {log}; echo said; exit 3"

@@ -44,7 +44,7 @@ class InspectionTests(SynchronousTestCase):
             lines = [json.loads(line) for line in path.read_text().splitlines() if marker in line]
             self.assertEqual(3, [line["remote"] for line in lines].count(remote))
 
-    def test_write_time_survives_an_immediate_restart(self):
+    def test_timestamp_of_a_revision_survives_an_immediate_restart(self):
         server = our_server(self.mktemp())
         client = self.start(server)
         client.put("k", "v")

@@ -115,7 +115,7 @@ class PartitionTests(PartitionCase):
 
 class SlowNetworkTests(PartitionCase):
     @if_long
-    def test_slow_network_causes_no_election_with_a_matching_timeout(self) -> None:
+    def test_slow_network_causes_no_election_if_the_election_timeout_is_raised(self) -> None:
         load = self.start_under_load("--heartbeat-interval=500", "--election-timeout=5000")
         leader, _ = self.leader_and_followers()
         term = self.members.status(leader).raftTerm

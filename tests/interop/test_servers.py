@@ -46,12 +46,12 @@ class ReferenceEtcdTests(SynchronousTestCase):
             self.select(program := self.fake_etcd(f"etcd Version: {series}.4"))
             self.assertEqual((str(program), series), (servers.reference_etcd(), servers.reference_series()))
 
-    def test_relative_path_starts_at_the_project_root(self) -> None:
+    def test_relative_path_of_the_etcd_binary_is_resolved_from_the_project_root(self) -> None:
         program = self.fake_etcd("etcd Version: 3.6.4")
         self.select(os.path.relpath(program, servers.ROOT))
         self.assertTrue(program.samefile(servers.reference_etcd()))
 
-    def test_missing_or_unsupported_program_is_an_error(self) -> None:
+    def test_missing_etcd_binary_or_unsupported_etcd_version_is_an_error(self) -> None:
         for program, problem in (
             (self.mktemp(), "not a program"),
             (self.fake_etcd("etcd Version: 3.4.37"), "is etcd 3.4"),

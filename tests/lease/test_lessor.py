@@ -203,7 +203,7 @@ class PrimaryTests(LessorCase):
         self.assertEqual([], self.due(19.4))
         self.assertEqual([1], self.due(19.5))
 
-    def test_renewal_before_the_countdown_starts_is_not_lost(self) -> None:
+    def test_renewal_of_a_just_granted_lease_is_kept_when_its_expiry_is_first_scheduled(self) -> None:
         self.promote(0.0)
         self.lessor.grant(1, 10)
         self.assertEqual(10, self.lessor.renew(1, 3.0))
@@ -394,7 +394,7 @@ class CheckpointTests(LessorCase):
         self.promote(now)
         self.assertEqual(61.0, self.remaining_seconds(1, now))
 
-    def test_checkpoints_over_the_limit_come_in_later_calls(self) -> None:
+    def test_due_checkpoints_beyond_the_batch_limit_are_returned_by_later_calls(self) -> None:
         self.promote(0.0)
         for lease_id in range(1, 8):
             self.grant(lease_id, 100)
@@ -410,7 +410,7 @@ class CheckpointTests(LessorCase):
 
 
 class DeadlinesTests(SynchronousTestCase):
-    def test_deadlines_are_due_by_time_regardless_of_lease_id(self) -> None:
+    def test_deadline_queue_returns_due_leases_even_with_negative_or_extreme_ids(self) -> None:
         deadlines = DeadlineQueue()
         for at, lease_id in ((1.5, 3), (1.25, -1), (1.25, 2**63 - 1), (1.25, -(2**63)), (1e12, 1), (0.0, 5)):
             deadlines.add(at, lease_id)
@@ -421,7 +421,7 @@ class DeadlinesTests(SynchronousTestCase):
         self.assertEqual(4, len(deadlines.due(2.0, 10)))
         self.assertEqual(5, len(deadlines))
 
-    def test_incremental_sort_yields_and_matches_sorted(self) -> None:
+    def test_sorting_many_leases_by_expiry_pauses_midway_and_gives_the_right_order(self) -> None:
         items = [(float(number * 7919 % 12_007), number) for number in range(3 * SORT_RUN_LEASES)]
         work = sort_by_expiry(items)
         self.assertIsNone(next(work))

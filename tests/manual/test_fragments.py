@@ -19,7 +19,7 @@ from twistedetcd.service import EtcdService
 class PortTests(SynchronousTestCase):
     """docs/grpc.md."""
 
-    def test_grpc_page_fragment_listens_on_its_port(self) -> None:
+    def test_server_example_in_the_grpc_docs_listens_on_port_50051(self) -> None:
         [program] = programs("grpc.md")
         reactor = MemoryReactorClock()
         exec(compile(program, "grpc.md", "exec"), {"reactor": reactor, "METHODS": {}})

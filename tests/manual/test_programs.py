@@ -56,7 +56,7 @@ class EmbeddingTests(TestCase):
     timeout = 60
 
     @inlineCallbacks
-    def test_embedding_example_numbers_each_visit(self) -> Any:
+    def test_embedding_docs_example_increments_its_counter_on_each_http_request(self) -> Any:
         [program] = programs("embedding.md")
         names: dict[str, Any] = {}
         config = config_of(self.mktemp())

@@ -180,7 +180,7 @@ class HashTests(SynchronousTestCase):
         self.assertEqual({after}, {run_to_completion(each) for each in hashing})
         self.assertEqual({b"c", b"d"}, set(self.stack.values()))
 
-    def test_hash_between_two_compactions_blocks_only_the_second(self) -> None:
+    def test_running_hash_delays_only_the_compaction_that_started_after_it(self) -> None:
         self.fill()
         first = self.stack.store.compact(9)
         expected = self.stack.hash()

@@ -57,7 +57,7 @@ class CurrentRevisionTests(SynchronousTestCase):
             index.delete(b"k", record_key(created + 8, 0))
             self.assertEqual([0, 0, 0], [index.number(b"k", name) for name in expected])
 
-    def test_put_is_correct_after_a_cached_lookup(self) -> None:
+    def test_put_after_a_cached_index_lookup_gives_the_right_create_revision_and_version(self) -> None:
         index = Index()
         self.assertEqual(0, index.number(b"k", "version"))
         self.assertEqual((varint(2), 1), put(index, b"k", 2))
@@ -69,7 +69,7 @@ class CurrentRevisionTests(SynchronousTestCase):
         index.delete(b"k", record_key(6, 0))
         self.assertEqual((varint(7), 1), put(index, b"k", 7))
 
-    def test_range_queries_agree_for_all_bounds_and_limits(self) -> None:
+    def test_index_listing_count_and_range_match_a_sorted_list_for_all_bounds(self) -> None:
         names = [b"a", b"b", b"ba", b"c", b"\xff\xff"]
         bounds = [b"\0", b"a", b"b", b"b\0", b"ba", b"c", b"d", b"\xff", b"\xff\xff", b"\xff\xff\0"]
         for start in bounds:

@@ -115,7 +115,7 @@ class UnaffectedWatchTests(LargeRevisionCase):
         self.assert_notified_immediately(puts)
         self.assertFalse(unfiltered.synced)
 
-    def test_watch_created_mid_revision_is_delayed_only_if_affected(self) -> None:
+    def test_watch_created_during_a_large_write_is_delayed_only_if_its_keys_change(self) -> None:
         early = self.watch(b"other")
         late: list[Watch] = []
         self.write_large_revision(
@@ -149,7 +149,7 @@ class UnaffectedWatchTests(LargeRevisionCase):
         self.assertEqual(self.store.revision - 6, self.watches.revision)
         self.assertLessEqual(self.stack.settle(), 3)
 
-    def test_unpublished_events_are_bounded_in_bytes(self) -> None:
+    def test_pending_watch_events_over_the_byte_limit_are_reread_from_history(self) -> None:
         """Events over the limit are read from the history."""
         self.patch(module, "DELIVERIES_PER_SLICE", 1)
         self.patch(module, "UNPUBLISHED_BYTES_MAX", 10_000)
@@ -190,7 +190,7 @@ class SharedReadTests(LargeRevisionCase):
         self.assertLess(self.records, 2.5 * len(keys))
         self.assertTrue(all(watch.synced and watch.key in self.keys(watch) for watch in watches))
 
-    def test_catch_up_keeps_only_one_slice_and_matching_changes_in_memory(self) -> None:
+    def test_watch_catching_up_on_a_large_revision_keeps_few_changes_in_memory(self) -> None:
         alive: list[int] = [0]
 
         class Counted(Change):
@@ -215,7 +215,7 @@ class SharedReadTests(LargeRevisionCase):
 
 
 class GroupMergeTests(SynchronousTestCase):
-    def test_merging_watch_groups_preserves_each_next_revision(self) -> None:
+    def test_merging_watch_groups_keeps_the_next_revision_that_each_watch_expects(self) -> None:
         receiver, target, source = Receiver(), WatchIndex(3), WatchIndex(5)
         watches = [Watch(key, None, receiver, 1, None, Options()) for key in (b"a", b"a", b"b")]
         target.add(watches[0])

@@ -70,7 +70,7 @@ class OverlayTests(WriteBufferCase):
     def test_write_buffer_provides_ioverlay(self) -> None:
         verifyObject(IOverlay, self.pending)
 
-    def test_newest_layer_decides_a_keys_value_or_deletion(self) -> None:
+    def test_write_buffer_reads_return_the_most_recent_put_or_delete_of_each_key(self) -> None:
         self.fill_layers()
         self.assertEqual(LAYERS, dict(self.pending.range(BUCKET, b"", None)))
         for name in [*LAYERS, b"4", b"5", b"6", b"7"]:
@@ -157,7 +157,7 @@ class SealingTests(WriteBufferCase):
             self.assertEqual([b"1"], self.pending.records([b"r"]))
             self.pending.drop_committed_batch()
 
-    def test_operations_and_bytes_are_counted_until_sealed(self) -> None:
+    def test_write_buffer_counts_operations_and_bytes_and_resets_them_for_each_batch(self) -> None:
         self.pending.put(BUCKET, b"key", b"value")
         self.pending.delete(BUCKET, b"key")
         self.assertEqual((2, 11), (self.pending.operations, self.pending.bytes))
@@ -167,7 +167,7 @@ class SealingTests(WriteBufferCase):
         self.pending.seal()
         self.assertEqual((0, 0), (self.pending.operations, self.pending.bytes))
 
-    def test_buffer_is_full_by_operations_or_bytes_until_sealed(self) -> None:
+    def test_write_buffer_is_full_when_its_open_batch_reaches_the_operation_or_byte_limit(self) -> None:
         self.pending.operations_max = 3
         self.patch(module, "BYTES_MAX", 1000)
         for name in (b"a", b"b", b"c"):
@@ -190,7 +190,7 @@ class SealingTests(WriteBufferCase):
 class RecordTests(WriteBufferCase):
     """Reading records that the index refers to."""
 
-    def test_records_are_found_in_any_layer_in_the_requested_order(self) -> None:
+    def test_buffered_committing_and_committed_records_are_read_in_the_requested_order(self) -> None:
         names = [b"engine", b"sealed", b"open"]
         self.pending.put_record(b"engine", b"1")
         self.assertEqual([b"1"], self.pending.records([b"engine"]))
@@ -270,7 +270,7 @@ class ChunkTests(WriteBufferCase):
         for number in range(20):
             self.assertEqual(model.get(record_key(number)), self.pending.get(KEY, record_key(number)))
 
-    def test_no_chunk_exceeds_the_record_limit(self) -> None:
+    def test_write_buffer_splits_a_batch_into_chunks_with_a_bounded_record_count(self) -> None:
         self.put(*range(1, 12))
         batch = self.pending.seal()
         assert batch is not None

@@ -17,7 +17,7 @@ SETTINGS = settings(derandomize=True, deadline=None, database=None, max_examples
 class RecordKeyTests(SynchronousTestCase):
     """A revision as 17 bytes, 18 for a tombstone."""
 
-    def test_record_key_is_big_endian_main_underscore_sub(self) -> None:
+    def test_record_key_is_big_endian_main_and_sub_revision_joined_by_an_underscore(self) -> None:
         self.assertEqual(b"\0\0\0\0\0\0\x01\x02_\0\0\0\0\0\0\0\x03", record_key(0x102, 3))
 
     @SETTINGS

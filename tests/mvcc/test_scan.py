@@ -148,7 +148,7 @@ class ScanTests(SynchronousTestCase):
         transaction.end()
         self.assertEqual((own, 7), stack.store.range(b"", b""))
 
-    def test_scan_yields_no_empty_final_slice(self) -> None:
+    def test_chunked_range_scan_does_not_end_with_an_empty_chunk(self) -> None:
         """An extra slice would delay the response by a reactor turn."""
         stack = Stack()
         for key in KEYS:

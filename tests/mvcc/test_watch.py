@@ -180,7 +180,7 @@ class HistoryTests(WatchCase):
         revisions = [{revision for _, _, revision in batch} for batch in batches]
         self.assertEqual(8, sum(map(len, revisions)))
 
-    def test_revision_larger_than_a_slice_arrives_in_one_batch(self) -> None:
+    def test_events_of_a_revision_read_over_several_time_slices_arrive_in_one_batch(self) -> None:
         keys = [b"%d" % number for number in range(2 * SLICE_KEYS + 1)]
         watch, one = self.watch(), self.watch(keys[-1], None)
         self.stack.put(*keys)
@@ -257,7 +257,7 @@ class SlowTests(WatchCase):
             self.assertEqual(count, len(fast_receiver.batches[other]))
         self.assertEqual(0, self.stack.settle())
 
-    def test_partly_accepted_delivery_reaches_each_watch_exactly_once(self) -> None:
+    def test_each_watch_gets_an_event_once_if_their_shared_receiver_fills_up_midway(self) -> None:
         self.receiver.capacity = 2
         watches = [self.watch() for _ in range(4)]
         self.store.put(b"a", b"")
@@ -278,7 +278,7 @@ class SlowTests(WatchCase):
         self.assertEqual([4], self.received(watch))
         self.assertEqual(0, self.watches.count)
 
-    def test_cancelling_a_slow_watch_releases_its_receiver(self) -> None:
+    def test_cancelled_slow_watch_is_removed_from_the_slow_watch_table(self) -> None:
         self.receiver.capacity = 0
         watch = self.watch()
         self.store.put(b"a", b"")
@@ -286,7 +286,7 @@ class SlowTests(WatchCase):
         self.watches.cancel(watch)
         self.assertEqual({}, self.watches._slow_watches)
 
-    def test_deliveries_over_the_slice_limit_follow_later_in_order(self) -> None:
+    def test_watch_events_beyond_the_limit_per_time_slice_are_delivered_later_in_order(self) -> None:
         self.patch(module, "DELIVERIES_PER_SLICE", 2)
         watches = [self.watch() for _ in range(3)]
         for _ in range(3):
@@ -296,7 +296,7 @@ class SlowTests(WatchCase):
         self.assertTrue(self.stack.woken)
         self.assertEqual([2, 3, 4], self.revisions(watches[0]))
 
-    def test_backlog_over_the_limit_is_delivered_from_history(self) -> None:
+    def test_watch_backlog_over_the_revision_limit_is_reread_from_history(self) -> None:
         self.patch(module, "DELIVERIES_PER_SLICE", 1)
         self.patch(module, "UNPUBLISHED_REVISIONS_MAX", 3)
         watch, future = self.watch(), self.watch(start=6)

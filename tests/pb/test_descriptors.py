@@ -61,7 +61,7 @@ class WireFormatTests(SynchronousTestCase):
         ours = [line for line in lines if not _NOT_IN_TABLE.search(line)]
         self.assertEqual(TABLE.read_text().splitlines(), ours)
 
-    def test_committed_api_table_matches_the_api_description(self) -> None:
+    def test_checked_in_protobuf_api_table_matches_etcds_upstream_api_description(self) -> None:
         if not (os.environ.get("ETCD_API") or DESCRIPTION.exists()):
             self.skipTest(f"needs etcd's API description: put it at {DESCRIPTION}, or set ETCD_API")
         described = lines_of_description(json.loads(DESCRIPTION.read_text()))

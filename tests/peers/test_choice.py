@@ -33,7 +33,7 @@ class ChoiceTests(SynchronousTestCase):
     def test_default_transport_speaks_the_native_protocol(self) -> None:
         self.assertIsInstance(open_transport(config(), None), PeerTransport)
 
-    def test_transport_yields_the_cpu_with_and_without_tls(self) -> None:
+    def test_peer_transport_is_configured_to_call_sched_yield_with_and_without_tls(self) -> None:
         secured = config("--listen-peer-urls=https://127.0.0.1:1", "--peer-auto-tls")
         for chosen in (config(), secured):
             transport: Any = open_transport(chosen, None)

@@ -52,6 +52,6 @@ class ClusterIDTests(AutoCase):
         self.connect_and_send(request("POST /raft", encode_message(MESSAGE)))
         self.assertEqual([MESSAGE], self.receiver.messages)
 
-    def test_probe_needs_no_cluster_id(self):
+    def test_raft_probing_request_is_served_without_a_cluster_id(self):
         client = self.connect_and_send(without_cluster_id(request("GET /raft/probing")))
         self.assertEqual(b"HTTP/1.1 200", client.received[:12])

@@ -124,7 +124,7 @@ class _Echo(Protocol):
 class HandshakeTests(PeerPortCase):
     """Admission of inbound connections."""
 
-    def test_member_is_welcomed_and_its_messages_are_delivered(self) -> None:
+    def test_member_gets_a_handshake_reply_and_its_raft_messages_are_delivered(self) -> None:
         remote = self.connect_as_member()
         welcome = Hello.decode(remote.frames[0][1])
         self.assertEqual(Hello(CLUSTER, OURS, THEIRS, Lane.URGENT, "3.6.14"), welcome)
@@ -219,7 +219,7 @@ class HandshakeTests(PeerPortCase):
         [warning] = [text for text in self.warnings() if "same member" in text]
         self.assertIn(f"remote_peer_id={THEIRS:x} remote_addr={THEIRS:x}:2380", warning)
 
-    def test_member_that_redials_every_few_seconds_is_not_a_duplicate(self) -> None:
+    def test_redialing_every_few_seconds_causes_no_duplicate_member_id_warning(self) -> None:
         self.transport.add_peer(THEIRS, ["http://127.0.0.1:1"])
         for _ in range(2 * DUPLICATE_CONNECTION_THRESHOLD):
             self.connect_as_member()
@@ -419,7 +419,7 @@ class DialingTests(PeerPortCase):
             self.network.stop_listening(THEIRS)
         self.assertEqual([], self.receiver.messages)
 
-    def test_refusal_with_the_removed_code_notifies_the_receiver(self) -> None:
+    def test_handshake_refused_because_this_member_was_removed_reports_the_removal(self) -> None:
         accepted = self.listen_as(THEIRS)
         self.transport.add_peer(THEIRS, ("http://x/2222",))
         self.clock.advance(0.05)

@@ -57,7 +57,7 @@ def continuation(*entries, commit=0):
 
 
 class CodecTests(SynchronousTestCase):
-    def test_abbreviated_append_continues_from_the_previous_one(self):
+    def test_msgappv2_append_takes_its_term_and_index_from_the_previous_append(self):
         """Keepalives between them make no difference."""
         entries = [Entry(3, index, b"x") for index in (5, 6, 7)]
         first = Message(MessageType.APP, OURS, THEIRS, 3, 2, 4, (entries[0],))
@@ -70,7 +70,7 @@ class CodecTests(SynchronousTestCase):
         ]
         self.assertEqual(expected, [message for byte in data for message in decoder.receive(bytes([byte]))])
 
-    def test_keepalives_and_empty_snapshot_fields_are_dropped(self):
+    def test_stream_decoder_skips_keepalives_and_empty_snapshot_fields(self):
         """etcd 3.5 puts an empty snapshot into every message."""
         padded = MESSAGE._replace(snapshot=Snapshot(0, 0, ConfState()))
         data = keepalive(StreamType.MESSAGE) + encode(StreamType.MESSAGE, padded)
@@ -138,7 +138,7 @@ class BadInputTests(AutoCase):
         self.assert_rejected(403, request("POST /raft", encode_message(MESSAGE)))
         self.assert_rejected(403, request("POST /raft/snapshot", encode(StreamType.MESSAGE, SNAPSHOT)))
 
-    def test_undecodable_and_oversized_bodies_are_rejected_before_their_end(self):
+    def test_malformed_or_oversized_request_gets_400_without_waiting_for_the_whole_body(self):
         self.assert_rejected(400, request("POST /raft", b"\xff"))
         self.assert_rejected(400, request("POST /raft", bytes(BYTES_MAX + 1), content_length=1 << 40))
         self.assert_rejected(400, request("POST /raft/snapshot", HUGE_LENGTH, content_length=1 << 40))
@@ -235,7 +235,7 @@ class ProtocolSelectionTests(AutoCase):
         self.connect_and_send(request("POST /raft", encode_message(MESSAGE)))
         self.assertEqual([(THEIRS, IS_ETCD_RPC), MESSAGE], events)
 
-    def test_stream_of_etcd_3_4_is_not_read(self):
+    def test_raft_messages_streamed_by_an_etcd_3_4_peer_are_not_delivered(self):
         reply = response(200, encode(StreamType.APPEND, MESSAGE)).replace(b"3.6.17", b"3.4.37")
         reads = self.serve(reply)
         self.transport.add_peer(THEIRS, URLS)
@@ -267,10 +267,10 @@ class ProtocolSelectionTests(AutoCase):
         """The native protocol is preferred where possible."""
         self.check_transport_swaps(dials_back=True)
 
-    def test_protocol_is_switched_even_if_the_swapped_peer_cannot_dial_this_member(self):
+    def test_protocol_follows_a_peers_change_of_implementation_even_if_it_cannot_dial_back(self):
         self.check_transport_swaps(dials_back=False)
 
-    def test_http_peer_gets_no_entries_until_it_is_identified(self):
+    def test_no_entries_are_posted_to_an_http_peer_of_unknown_implementation(self):
         reads = self.serve(_NotFound.reply)
         self.transport.add_peer(THEIRS, URLS)
         for _ in range(20):

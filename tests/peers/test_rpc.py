@@ -22,7 +22,7 @@ class LimitTests(SynchronousTestCase):
         self.handled.append(kind)
         return Deferred()
 
-    def test_outgoing_requests_of_one_kind_do_not_block_another(self) -> None:
+    def test_limit_on_concurrent_outgoing_rpcs_applies_to_each_rpc_type_separately(self) -> None:
         """A slot is free again once its request has ended."""
         sent = []
         pending = [self.rpc.ask(2, kind, b"", 1, sent.append) for kind in ("top", "top", "top", "renew")]
@@ -32,7 +32,7 @@ class LimitTests(SynchronousTestCase):
             self.failureResultOf(response, TimeoutError)
         self.assertNoResult(self.rpc.ask(2, "top", b"", 1, sent.append))
 
-    def test_incoming_requests_of_one_kind_do_not_block_another(self) -> None:
+    def test_limit_on_concurrent_incoming_rpcs_applies_to_each_rpc_type_separately(self) -> None:
         """The excess gets an error that its sender retries."""
         connection = mock.Mock()
         for kind in (b"top", b"top", b"top", b"renew"):

@@ -142,7 +142,7 @@ class TCPTests(Case):
         protocol.readConnectionLost()
         self.assertEqual((1, 0, False), (inner.closed, inner.lost, transport.disconnecting))
 
-    def test_bytes_that_the_socket_does_not_accept_count_as_unread(self) -> None:
+    def test_response_bytes_that_overflow_the_socket_buffer_count_as_unread_by_the_client(self) -> None:
         protocol, transport, sock = self.connect_tcp()
         [connection] = self.factory.connections
         sock.free_bytes = 10

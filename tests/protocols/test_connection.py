@@ -23,7 +23,7 @@ from twistedetcd.testing.clock import SimulatedClock as Clock
 class TurnTests(Case):
     """Each connection is written to once per turn; a sequential client does not wait."""
 
-    def test_sequential_client_gets_its_response_immediately(self) -> None:
+    def test_sole_sequential_client_gets_its_response_before_the_reactor_turn_ends(self) -> None:
         protocol, transport = self.connect()
         protocol.dataReceived(self.call(1))
         self.assertEqual(0, transport.writes)
@@ -33,7 +33,7 @@ class TurnTests(Case):
             self.assertEqual((stream + 1) // 2, transport.writes)
         self.assertEqual([], [call for call in self.clock.getDelayedCalls() if call.getTime() == 0])
 
-    def test_calls_from_several_connections_wait_for_the_end_of_the_turn(self) -> None:
+    def test_responses_to_several_connections_are_written_at_the_end_of_the_reactor_turn(self) -> None:
         (first, one), (second, two) = self.connect(), self.connect()
         for stream in (1, 3):
             first.dataReceived(self.call(stream))
@@ -53,7 +53,7 @@ class TurnTests(Case):
         protocol.dataReceived(self.call(7))
         self.assertEqual(2, transport.writes)
 
-    def test_unused_polls_argument_of_the_constructor_is_accepted_and_schedules_no_timer(self) -> None:
+    def test_write_batcher_accepts_and_ignores_the_polls_argument(self) -> None:
         clock = MemoryReactorClock()
         turn = Turn(clock, polls=5)
         for _ in range(2):
@@ -67,7 +67,7 @@ class TurnTests(Case):
         """Act as a connection with nothing to write."""
         return False
 
-    def test_end_of_turn_work_can_run_early_unless_more_calls_are_likely_to_join_the_batch(self) -> None:
+    def test_pre_write_callbacks_run_early_on_request_unless_more_calls_are_expected(self) -> None:
         """It waits if a flush is already scheduled or the previous turn had several calls."""
         clock, done = Clock(), list[float]()
         turn = Turn(clock)
@@ -105,7 +105,7 @@ class TurnTests(Case):
         self.end_turn()
         self.assertEqual(3, len(done))
 
-    def test_responses_from_end_of_turn_work_share_the_same_write(self) -> None:
+    def test_responses_from_pre_write_callbacks_are_batched_into_the_same_socket_write(self) -> None:
         protocol, transport = self.connect()
         work = [0]
 
@@ -160,7 +160,7 @@ class TurnTests(Case):
         connected[1][0].dataReceived(self.call(next(streams)))
         self.assertEqual(2, connected[0][1].writes, "the next turn is as always")
 
-    def test_responses_in_a_later_turn_share_one_write(self) -> None:
+    def test_asynchronous_responses_of_one_reactor_turn_share_one_socket_write(self) -> None:
         protocol, transport = self.connect()
         protocol.dataReceived(self.call(1, WAIT) + self.call(3, WAIT))
         self.end_turn()
@@ -301,7 +301,7 @@ class UnreadResponseTests(Case):
         self.waiting.pop(0).reply(bytes(length))
         self.end_turn()
 
-    def test_output_counts_as_unread_only_while_transport_is_blocked(self) -> None:
+    def test_written_responses_count_toward_the_unread_limit_only_while_transport_is_blocked(self) -> None:
         protocol, transport, producer = self.connect_with_open_windows()
         protocol.dataReceived(b"".join(self.call(stream, WAIT) for stream in range(1, 13, 2)))
         self.end_turn()
@@ -315,7 +315,7 @@ class UnreadResponseTests(Case):
         self.assertEqual([0, 0, Code.RESOURCE_EXHAUSTED, 0, 0], codes)
         self.assertEqual(0, producer.grpc.unread_bytes())
 
-    def test_output_counts_as_unread_if_transport_blocks_during_the_write(self) -> None:
+    def test_response_whose_write_blocks_the_transport_counts_as_unread_by_the_client(self) -> None:
         protocol, transport, producer = self.connect_with_open_windows()
         protocol.dataReceived(b"".join(self.call(stream, WAIT) for stream in (1, 3)))
         self.end_turn()
@@ -329,7 +329,7 @@ class UnreadResponseTests(Case):
         producer.resumeProducing()
         self.assertEqual(0, producer.grpc.unread_bytes())
 
-    def test_per_connection_limit_shrinks_while_total_unread_is_too_large(self) -> None:
+    def test_per_connection_response_buffer_limit_shrinks_while_the_total_is_too_large(self) -> None:
         self.patch(port, "UNREAD_RESPONSE_BYTES_MAX", 150_000)
         self.patch(port, "OVERLOADED_UNREAD_BYTES_MAX", 10_000)
         opened = [self.connect_with_open_windows() for _ in range(3)]

@@ -109,7 +109,7 @@ class PerCallHeaderTests(Case):
         self.send_frames(frame(HEADERS, END_HEADERS, stream, block))
         return self.server.streams[stream].per_call_header_value
 
-    def test_other_headers_are_parsed_once_whatever_the_per_call_value(self) -> None:
+    def test_header_that_varies_per_call_does_not_cause_the_other_headers_to_be_parsed_again(self) -> None:
         encoder = hpack.Encoder()
         for number in range(50):
             fields = request(b"/", (b"t", b"%d" % number), (b"after", b"x"))
@@ -118,7 +118,7 @@ class PerCallHeaderTests(Case):
         self.assertEqual([request(b"/", (b"after", b"x"))], self.interpreted)
         self.assertIs(self.server.streams[1].request, self.server.streams[99].request)
 
-    def test_cached_block_keeps_its_per_call_header_value(self) -> None:
+    def test_each_call_gets_its_own_value_of_a_varying_header_despite_the_header_cache(self) -> None:
         for stream, more in ((1, [(b"t", b"7")]), (3, [(b"t", b"7")]), (5, []), (7, [(b"t", b"8")])):
             self.assertEqual(int(more[0][1]) if more else None, self.per_call_header_value(stream, *more))
 
@@ -130,7 +130,7 @@ class PerCallHeaderTests(Case):
             self.assertEqual((b"kind", b"%d" % (number % 2)), request_made[-1])
         self.assertEqual(2, len(self.interpreted))
 
-    def test_per_call_header_is_validated_like_any_other(self) -> None:
+    def test_header_that_varies_per_call_is_rejected_if_misplaced_or_malformed(self) -> None:
         first, *rest = request()
         self.assert_stream_error(1, ErrorCode.PROTOCOL_ERROR, headers(1, [(b"t", b"1"), first, *rest]))
         self.assert_stream_error(3, ErrorCode.PROTOCOL_ERROR, headers(3, request(b"/", (b"t", b"1\n"))))

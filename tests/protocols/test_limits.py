@@ -26,7 +26,7 @@ from twistedetcd.protocols.http2.framing import QUEUED_RESPONSE_BYTES_MAX
 class LimitTests(Case):
     """Limits on partial requests, unread responses and message size, and the in-flight count."""
 
-    def test_call_that_exceeds_the_shared_partial_body_limit_is_rejected(self) -> None:
+    def test_call_is_rejected_when_incomplete_messages_exceed_the_connections_byte_limit(self) -> None:
         self.patch(grpc, "PARTIAL_BODY_BYTES_MAX", 50_000)
         part = b"\0\0\1\0\0" + bytes(9_995)
         for stream in (1, 3, 5, 7, 9):
@@ -56,7 +56,7 @@ class LimitTests(Case):
         """Return the status code of each finished call, by stream ID."""
         return {n: response.status[0] for n, response in self.responses.items() if response.ended}
 
-    def test_large_responses_fail_at_the_unread_limit_but_small_ones_pass(self) -> None:
+    def test_large_responses_fail_but_small_ones_pass_when_the_response_buffer_is_full(self) -> None:
         for length in (3000, 50_000):
             self.setUp()
             self.server.unread_bytes_max = 100_000
@@ -75,7 +75,7 @@ class LimitTests(Case):
             )
             self.assert_no_call_state()
 
-    def test_handlers_are_not_called_while_unread_limit_is_exceeded(self) -> None:
+    def test_new_calls_are_rejected_while_the_client_leaves_too_many_response_bytes_unread(self) -> None:
         self.server.unread_bytes_max = 72_000
         self.send_calls(*range(1, 11, 2))
         for call, _ in self.waiting[:4]:
@@ -93,7 +93,7 @@ class LimitTests(Case):
         self.assertEqual(0, self.codes()[19])
         self.assertEqual(0, self.server.unread_bytes())
 
-    def test_bytes_held_by_the_transport_count_toward_the_unread_limit(self) -> None:
+    def test_bytes_buffered_by_the_transport_count_toward_the_response_buffer_limit(self) -> None:
         self.server.unread_bytes_max = 100_000
         self.server.transport_buffered_bytes = 100_001
         self.send_calls(1)

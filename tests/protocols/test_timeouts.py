@@ -49,13 +49,13 @@ class TimeoutSchedulerTests(Case):
         for _, transport in clients:
             self.assertEqual([PING], [one.kind for one in self.responses_on(transport).others])
 
-    def test_connection_with_an_idle_stream_is_not_checked(self) -> None:
+    def test_connection_with_an_idle_stream_is_not_polled_for_timeouts(self) -> None:
         client, _ = self.connect()
         client.dataReceived(headers(1, request(STREAM)) + data(1, message(b"watch"), end=False))
         self.wait(SETTLED_SECONDS)
         self.assertEqual(0, self.wait(500.0))
 
-    def test_waiting_call_is_checked_only_at_its_deadline(self) -> None:
+    def test_pending_call_is_not_polled_for_timeouts_before_its_deadline(self) -> None:
         client, transport = self.connect()
         client.dataReceived(headers(1, request(WAIT, (b"grpc-timeout", b"100S"))) + data(1, message(b"")))
         self.wait(SETTLED_SECONDS)
@@ -98,7 +98,7 @@ class TimeoutSchedulerTests(Case):
         client.connectionLost()
         self.assertEqual({}, self.factory._timeout_scheduler._idle_connections_by_round)
 
-    def test_connection_lost_during_its_check_is_unscheduled(self) -> None:
+    def test_connection_lost_during_a_timeout_check_is_removed_from_the_scheduler(self) -> None:
         client, transport = self.connect()
         transport.abortConnection = lambda: client.connectionLost(Failure(ConnectionAborted()))
         self.wait(1021.0)

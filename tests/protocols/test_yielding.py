@@ -34,7 +34,7 @@ class CPUYielderTests(SynchronousTestCase):
         self.give_way()
         return self.yield_count > before
 
-    def test_cpu_is_always_yielded_while_yields_are_fast(self) -> None:
+    def test_sched_yield_is_called_every_time_as_long_as_it_returns_quickly(self) -> None:
         self.assertTrue(all(self.yields(0.9 * SLOW_YIELD_THRESHOLD_SECONDS) for _ in range(1000)))
 
     def test_slow_yield_suspends_yielding_for_a_while(self) -> None:
@@ -82,7 +82,7 @@ class YieldAfterResponseTests(SynchronousTestCase):
         connections = [FakeConnection(self.events, sent_all=True) for _ in range(2)]
         self.assertEqual(["written", "written", "on"], self.work(*connections))
 
-    def test_cpu_is_not_yielded_after_the_last_of_several_early_flushes(self) -> None:
+    def test_cpu_is_not_yielded_after_flushing_several_connections_one_by_one(self) -> None:
         self.turn.before_writing(self.turn.write_soon)
         connections = [FakeConnection(self.events, sent_all=True) for _ in range(3)]
         self.assertEqual(["written"] * 3 + ["on"], self.work(*connections))
@@ -90,7 +90,7 @@ class YieldAfterResponseTests(SynchronousTestCase):
     def test_cpu_is_not_yielded_without_a_response(self) -> None:
         self.assertEqual(["on"], self.work())
 
-    def test_cpu_is_not_yielded_at_the_end_of_the_turn(self) -> None:
+    def test_cpu_is_not_yielded_after_the_flush_that_ends_a_reactor_turn(self) -> None:
         self.turn.write(FakeConnection(self.events, sent_all=True))
         self.turn.flush()
         self.assertEqual(["written"], self.events)

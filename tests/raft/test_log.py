@@ -28,7 +28,7 @@ def unstable(first: int, *terms: int) -> Unstable:
 class UnstableTests(SynchronousTestCase):
     """Entries stay until their save is acknowledged."""
 
-    def test_contiguous_append_keeps_earlier_entries_in_progress(self) -> None:
+    def test_contiguous_append_does_not_resave_entries_already_being_persisted(self) -> None:
         tail = unstable(5, 1)
         tail.accept_in_progress()
         tail.append(entries(6, 1))

@@ -26,7 +26,7 @@ class HandlerTableTests(SynchronousTestCase):
             rows.append(line)
         self.assertEqual(table(), "".join(rows))
 
-    def test_generated_table_has_a_cell_for_every_handler(self) -> None:
+    def test_generated_documentation_table_lists_every_raft_message_handler(self) -> None:
         """A star marks the handlers that ignore senders outside the configuration."""
         text = table()
         cells = sum(len(handlers) for handlers in HANDLERS.values())

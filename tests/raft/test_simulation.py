@@ -49,7 +49,7 @@ class SeedTests(SynchronousTestCase):
     def test_no_invariant_is_violated_in_seed_shard_6(self) -> None:
         self.check_shard(5)
 
-    def test_seeds_exercise_every_coverage_counter(self) -> None:
+    def test_simulation_seeds_together_reach_every_tracked_raft_scenario(self) -> None:
         reached = sum((_run(seed).coverage for seed in range(SEEDS)), Counter[str]())
         self.assertEqual([], [name for name in COVERAGE_COUNTERS if not reached[name]])
 

@@ -148,7 +148,7 @@ class ProposalTests(SynchronousTestCase):
         self.assertFalse(member.node.propose_single_member([b"a"]))
         self.assertFalse(member.node.has_ready())
 
-    def test_fast_path_is_refused_when_busy_oversized_or_not_leader(self) -> None:
+    def test_single_member_fast_path_needs_an_idle_leader_and_a_small_nonempty_batch(self) -> None:
         member = single_leader(max_bytes_per_message=100)
         self.assertFalse(member.node.propose_single_member([b"x" * 51]))
         member.node.propose([b"a"])

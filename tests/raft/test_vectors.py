@@ -30,7 +30,7 @@ UPSTREAM_VECTORS = Path(os.environ.get("RAFT_VECTORS") or ROOT.parent / "shared"
 class VectorsTests(SynchronousTestCase):
     """Raft produces exactly the output that the vector files expect."""
 
-    def test_raft_output_matches_the_project_vectors(self) -> None:
+    def test_raft_output_matches_the_datadriven_test_files_of_this_project(self) -> None:
         """
         The expected output was written or recorded within this project, without human review.  These vectors
         detect changes in behaviour; only the upstream vectors show agreement with etcd's raft.
@@ -106,7 +106,7 @@ class SyntaxTests(SynchronousTestCase):
 class ReplayTests(SynchronousTestCase):
     """Replaying a file reports the first mismatch and its line."""
 
-    def test_runner_is_selected_by_the_commands_in_the_file(self) -> None:
+    def test_commands_in_a_vector_file_select_the_quorum_confchange_or_interaction_runner(self) -> None:
         self.assertIsNone(replay("vote cfg=(1) votes=(y)\n----\nVoteWon\n"))
         self.assertIsNone(replay("simple\nv1\n----\nvoters=(1)\n1: StateProbe match=0 next=1\n"))
         self.assertIsNone(replay("add-nodes 1\n----\n" + _STARTED + "\nraft-log 1\n----\n" + _EMPTY))
@@ -145,7 +145,7 @@ class ReplayTests(SynchronousTestCase):
         assert failure is not None, "compacting past the end must fail"
         self.assertIn("broke an invariant", failure.actual)
 
-    def test_rewrite_replaces_only_the_expected_output(self) -> None:
+    def test_regenerating_a_vector_file_replaces_only_its_expected_output(self) -> None:
         text = "# c\n\nvote\n----\nwrong\n\n# d\nvote cfg=(1) votes=(n)\n----\n"
         self.assertEqual(
             "# c\n\nvote\n----\nVoteWon\n\n# d\nvote cfg=(1) votes=(n)\n----\nVoteLost\n",

@@ -139,7 +139,7 @@ class ForceNewClusterTests(SynchronousTestCase):
         st.integers(0, 15),
         st.integers(0, 15),
     )
-    def test_any_log_ends_with_the_local_member_as_sole_voter(
+    def test_local_member_becomes_the_sole_voter_after_any_membership_history(
         self, steps: list[tuple[ConfChangeType, int, bool]], commit: int, applied: int
     ) -> None:
         """Unless its removal is committed. A second run changes nothing."""

@@ -280,7 +280,7 @@ class SlowApplyRenewalTests(LeaseCase):
         self.assertEqual(0, renewal.outcome)
         self.assertFalse(self.has_key(b"k00000"))
 
-    def test_slow_entry_delays_only_renewals_of_leases_being_granted(self) -> None:
+    def test_slow_apply_delays_only_renewals_of_leases_whose_grant_is_not_yet_applied(self) -> None:
         self.revoke()
         granted = self.running.propose(kinds.LEASE_GRANT, LeaseGrantRequest(ID=3, TTL=60))
         self.running.one_turn()

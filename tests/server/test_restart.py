@@ -261,7 +261,7 @@ class SchedulerTests(SynchronousTestCase):
             raise error
         return name
 
-    def test_tasks_alternate_slices_starting_in_a_later_turn(self) -> None:
+    def test_scheduled_tasks_start_asynchronously_and_run_round_robin(self) -> None:
         slices = Scheduler(self.clock, 1.0)
         first, second = slices.run(self.work("a", 2)), slices.run(self.work("b", 1))
         self.assertEqual([], self.log)

@@ -44,7 +44,7 @@ class RevisionTimesTests(SynchronousTestCase):
             [0, 1, 3, 0, 7, 0], [self.times.revision_at(s * 1000) for s in (99, 100, 150, 250, 301, 400)]
         )
 
-    def test_damaged_or_torn_record_loses_only_its_own_times(self):
+    def test_damaged_record_loses_only_the_revision_timestamps_that_it_holds(self):
         self.observe((100, 1), (101, 2), (110, 2), (111, 3), (120, 3), (121, 4))
         data = bytearray(self.path.read_bytes())
         data[-50] ^= 1
@@ -53,7 +53,7 @@ class RevisionTimesTests(SynchronousTestCase):
         self.restart()
         self.assertEqual([101, 0, 121, 122], self.seconds(2, 3, 4, 5))
 
-    def test_times_are_dropped_when_the_clock_or_revision_goes_back(self):
+    def test_later_revision_timestamps_are_dropped_when_the_clock_or_revision_goes_back(self):
         self.observe((100, 1), (101, 2), (500, 3), (501, 4), (200, 5), (201, 6), (202, 7), (300, 6), (301, 7))
         for _ in range(2):
             self.assertEqual([101, 0, 0, 201, 301], self.seconds(2, 4, 5, 6, 7))

@@ -136,14 +136,14 @@ class FairnessTests(SynchronousTestCase):
             self.assertEqual(20, self.successResultOf(read))
         self.assertLessEqual(self.open_max, RUNNING_READS_MAX + PAUSED_READS_MAX + 2)
 
-    def test_inspection_scans_have_lower_priority_than_client_reads_but_still_finish(self) -> None:
+    def test_diagnostic_key_scans_have_lower_priority_than_client_reads_but_still_finish(self) -> None:
         """Applications get most turns, and inspection gets the rest."""
         scans = [self.read(connection, 20, is_inspection=True) for connection in range(4)]
         self.assertLessEqual(self.turns_until(self.read("application", 70)), 80)
         self.read("application", 100_000)
         self.assertLessEqual(self.turns_until(scans[-1]), 4 * 20 * TURNS_PER_INSPECTION)
 
-    def test_internal_work_does_not_wait_for_client_reads_or_hashes(self) -> None:
+    def test_internal_server_task_is_not_starved_by_client_reads_or_hash_computations(self) -> None:
         for connection in range(100):
             self.read(connection, 1000)
             self.slices.run(self.work(1000), "hashes")

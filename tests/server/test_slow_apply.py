@@ -71,7 +71,7 @@ class SlowApplyCase(SynchronousTestCase):
 class DeleteTests(SlowApplyCase):
     """A delete of thousands of keys."""
 
-    def test_large_delete_removes_one_slice_of_keys_per_turn(self) -> None:
+    def test_large_delete_removes_a_fixed_number_of_keys_per_reactor_turn(self) -> None:
         deleting = self.running.propose(kinds.DELETE_RANGE, DELETE_ALL)
         operations = []
         while deleting.outcome is None:
@@ -167,7 +167,7 @@ class DeleteTests(SlowApplyCase):
             [text for text in map(formatEvent, events) if "too long" in text],
         )
 
-    def test_slow_entry_and_its_backlog_complete_after_their_deadlines(self) -> None:
+    def test_slow_delete_and_the_put_queued_behind_it_are_applied_after_their_deadlines(self) -> None:
         deleting = self.delete_half()
         waiting = self.running.put(b"k1")
         self.running.one_turn()

@@ -147,7 +147,7 @@ class QuotaExceededTests(AlarmScenario):
         self.fill()
         self.assertNotEqual({()}, self.alarms())
 
-    def test_disarmed_alarm_returns_on_a_put_but_not_on_a_delete(self) -> None:
+    def test_disarmed_nospace_alarm_is_raised_again_by_a_put_but_not_by_a_delete(self) -> None:
         self.fill()
         for machine in self.cluster.machines:
             self.assembly(machine).member.quota.bytes_max //= 2

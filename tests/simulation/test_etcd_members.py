@@ -178,7 +178,7 @@ class TransactionGuardTests(MixedClusterScenario):
         self.resume_members(self.other)
         self.assert_caught_up_by_snapshot(received)
 
-    def test_request_from_etcd_is_dropped_only_if_it_crashes_etcd(self):
+    def test_txn_forwarded_by_an_etcd_member_is_dropped_only_if_it_would_crash_etcd(self):
         self.identify(self.etcd, self.leader)
         self.assertFalse(self.forward_from_etcd(self.etcd, txn=CRASHING_TXN))
         self.assertTrue(self.forward_from_etcd(self.etcd, txn=UNSAFE_TXN))
@@ -195,7 +195,7 @@ class SecondLearnerTests(MixedClusterScenario):
         self.assertIsInstance(self.request_and_wait(second, other), Unknown)
         self.assertEqual(1, len(self.assembly(self.leader).member.cluster.learners))
 
-    def test_second_learner_that_etcd_has_accepted_is_added(self):
+    def test_second_learner_can_be_added_through_an_etcd_member(self):
         etcd, _ = self.followers
         self.identify(etcd, self.leader)
         for _ in range(2):
@@ -237,7 +237,7 @@ class LearnerQuotaTests(MixedClusterScenario):
         self.put(b"k")
         self.assert_refused("--quota-backend-bytes", MemberPromoteRequest(ID=learner.member_id))
 
-    def test_learner_with_headroom_is_promoted(self):
+    def test_learner_well_below_its_storage_quota_can_be_promoted(self):
         self.promote(self.start_learner(20_000_000, beside_etcd=True).member_id)
 
     def test_learner_over_quota_raises_the_nospace_alarm_if_no_member_runs_etcd(self):
@@ -246,7 +246,7 @@ class LearnerQuotaTests(MixedClusterScenario):
 
 
 class CorrectedHashTests(MixedClusterScenario):
-    def test_peers_get_the_hash_variant_of_their_release_and_neither_counts_as_corruption(self):
+    def test_old_and_new_hash_kv_algorithms_are_both_served_and_raise_no_corruption_alarm(self):
         for key in (b"a", b"b"):
             self.put(key)
         self.request_and_wait(CompactionRequest(revision=3, physical=True))

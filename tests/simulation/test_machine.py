@@ -131,7 +131,7 @@ class MachineTests(ClusterScenario):
         acknowledged = {o.request.key for o in self.record.operations if isinstance(o.outcome, PutResponse)}
         self.assertLessEqual(acknowledged, set(self.keys()))
 
-    def test_power_cut_during_shutdown_is_not_reported_as_a_problem(self) -> None:
+    def test_power_cut_during_shutdown_does_not_fail_the_simulation(self) -> None:
         for changes in range(12):
             self.put(b"%d" % changes)
             self.machine.cut_power_after(changes)
@@ -160,7 +160,7 @@ class MachineTests(ClusterScenario):
         self.wait_until_serving()
         self.assertEqual(b"a", self.keys()[0])
 
-    def test_suspension_postpones_timers_by_its_duration(self) -> None:
+    def test_suspending_a_machine_postpones_its_timers_by_the_time_suspended(self) -> None:
         assert self.machine.life is not None
         clock, called = self.machine.life.clock, list[float]()
         clock.callLater(1.0, lambda: called.append(self.world.clock.seconds()))

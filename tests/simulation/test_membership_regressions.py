@@ -57,7 +57,7 @@ class SlowApplyTests(MembershipScenario):
 class MembershipViewTests(MembershipScenario):
     """Raft, memory, the backend and snapshots agree on the members."""
 
-    def test_promotion_reaches_every_membership_view_and_survives_restart(self) -> None:
+    def test_all_members_agree_on_a_learner_promotion_before_and_after_a_restart(self) -> None:
         initial_members = [machine.member_id for machine in self.cluster.machines]
         learner = self.join(self.add(learner=True))
         self.assert_membership_agrees(initial_members, [learner.member_id])

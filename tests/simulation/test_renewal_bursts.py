@@ -46,20 +46,20 @@ class RenewalBurstTests(MembershipScenario):
         self.handlers[kind] = lambda body: calls.append(body) or handler(body)
         return calls
 
-    def test_burst_of_one_client_is_forwarded_in_batches(self):
+    def test_burst_of_lease_renewals_from_one_client_is_forwarded_to_the_leader_in_batches(self):
         singles, batches = self.count_calls(RENEW_RPC), self.count_calls(RENEW_BATCH_RPC)
         self.check_bursts(1, 3000)
         self.assertEqual([], singles)
         self.assertLess(len(batches), 100)
 
-    def test_bursts_of_many_clients_are_all_answered(self):
+    def test_bursts_of_lease_renewals_from_many_clients_all_get_responses(self):
         self.check_bursts(40, 100)
 
     def test_renewals_are_forwarded_one_by_one_to_a_leader_without_batch_support(self):
         del self.handlers[RENEW_BATCH_RPC]
         self.check_bursts(12, 100)
 
-    def test_burst_survives_a_leader_crash(self):
+    def test_burst_of_lease_renewals_succeeds_despite_a_leader_crash(self):
         self.check_bursts(2, 1500, meanwhile=lambda: self.crash_and_hold(self.leader))
 
     def test_overloaded_leader_delays_renewals_beyond_the_request_timeout(self):

@@ -38,22 +38,22 @@ class SeedTests(SynchronousTestCase):
             total += outcome.counts
         return total
 
-    def test_single_member_keeps_guarantees_under_faults(self) -> None:
+    def test_single_member_keeps_etcd_api_guarantees_under_random_faults(self) -> None:
         self.assertGreater(self.check(1, 1, 2, 3, 4)["lives"], 8)
 
-    def test_three_members_keep_guarantees_for_seeds_1_to_4(self) -> None:
+    def test_three_members_keep_etcd_api_guarantees_for_seeds_1_to_4(self) -> None:
         self.check(3, 1, 2, 3, 4)
 
-    def test_three_members_keep_guarantees_for_seeds_5_to_8(self) -> None:
+    def test_three_members_keep_etcd_api_guarantees_for_seeds_5_to_8(self) -> None:
         self.check(3, 5, 6, 7, 8)
 
-    def test_three_members_keep_guarantees_for_seeds_9_to_12(self) -> None:
+    def test_three_members_keep_etcd_api_guarantees_for_seeds_9_to_12(self) -> None:
         self.check(3, 9, 10, 11, 12)
 
-    def test_five_members_keep_guarantees_under_faults(self) -> None:
+    def test_five_members_keep_etcd_api_guarantees_under_random_faults(self) -> None:
         self.check(5, 1, 2, 3, 4)
 
-    def test_guarantees_hold_across_membership_and_leader_changes(self) -> None:
+    def test_etcd_api_guarantees_hold_across_membership_and_leader_changes(self) -> None:
         self.check(3, 1, 2, only=CHANGES)
 
     def test_seeds_cover_restarts_elections_snapshots_and_refusals(self) -> None:

@@ -74,7 +74,7 @@ class SlowLeaderWALTests(MembershipScenario):
         self.acknowledge_early(pb.LeaseGrantRequest(ID=3, TTL=30))
         self.assertEqual([30, 30, 30], self.on_every_member(pb.LeaseKeepAliveRequest(ID=3)))
 
-    def test_renewal_of_another_lease_does_not_wait_for_the_disk(self):
+    def test_revocation_awaiting_the_leaders_fsync_does_not_delay_renewals_of_other_leases(self):
         self.acknowledge_early(pb.LeaseRevokeRequest(ID=1))
         revoked = self.send_request(pb.LeaseKeepAliveRequest(ID=1), self.followers[0])
         self.assertEqual([60, 60, 60], self.on_every_member(pb.LeaseKeepAliveRequest(ID=2)))

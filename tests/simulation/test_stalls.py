@@ -50,7 +50,7 @@ class StalledBackendTests(StallScenario):
         self.run_for(1.0)
         self.assertEqual("", CHECKS["storage"](self.member(stalled)))
 
-    def test_leader_with_a_full_buffer_takes_no_forwarded_writes(self):
+    def test_leader_with_a_full_backend_write_buffer_accepts_no_forwarded_writes(self):
         stalled, follower = self.leader, self.followers[0]
         self.stall_backend(stalled, buffered_writes=10)
         self.write_for(2.0, follower)
@@ -90,7 +90,7 @@ class StalledBackendTests(StallScenario):
             self.assertIsInstance(self.request_and_wait(pb.AlarmRequest(), machine), pb.AlarmResponse)
         self.assertIs(leader, self.leader)
 
-    def test_leader_that_cannot_commit_bounds_its_log(self):
+    def test_leader_that_cannot_commit_stops_appending_at_the_uncommitted_size_limit(self):
         self.patch(stalls, "UNCOMMITTED_BYTES_MAX", 1000)
         leader = self.leader
         for follower in self.followers:

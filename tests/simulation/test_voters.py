@@ -126,7 +126,7 @@ class RepairTests(MembershipScenario):
                 disk.snapshots.save(disk.snapshot._replace(index=index, term=term, conf_state=wrong))
                 disk.wal.save_snapshot(index, term, wrong, disk.recovered.hard_state._replace(commit=index))
 
-    def test_conf_state_listing_only_a_foreign_voter_is_repaired_durably_at_startup(self) -> None:
+    def test_conf_state_whose_only_voter_is_not_a_member_is_repaired_durably_at_startup(self) -> None:
         for in_snapshot in (False, True):
             self.corrupt(self.machine, (FOREIGN_MEMBER_ID,), in_snapshot)
             with opened(self.machine, self.machine.files):
@@ -142,7 +142,7 @@ class RepairTests(MembershipScenario):
             self.resume_members(self.machine)
             self.assert_membership_agrees([one.member_id for one in self.cluster.machines])
 
-    def test_single_voter_conf_state_prevents_startup_unless_forced(self) -> None:
+    def test_conf_state_with_one_of_three_voters_prevents_startup_without_force_new_cluster(self) -> None:
         first, second, _ = self.cluster.machines
         self.corrupt(second, (first.member_id,))
         with self.assertRaisesRegex(MemberError, "writes that no quorum has"), opened(second, second.files):

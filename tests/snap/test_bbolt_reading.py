@@ -148,7 +148,7 @@ class TreeTests(SynchronousTestCase):
             self.assertRaises(SnapshotImageError, read, file_from_pages([*pages, root(total, **value)]))
         )
 
-    def test_empty_bucket_may_have_its_own_page(self) -> None:
+    def test_empty_bucket_stored_in_a_leaf_page_rather_than_inline_is_read_as_empty(self) -> None:
         data = file_from_pages([encode_leaf_page(2, []), root(3, key=BUCKET.pack(2, 0))])
         self.assertEqual({}, read(data)[b"key"])
 
@@ -318,7 +318,7 @@ class DamageTests(SynchronousTestCase):
             file.truncate(size)
             self.assertRaises(SnapshotImageError, db_snapshot.check)
 
-    def test_check_finds_corruption_that_opening_misses(self) -> None:
+    def test_full_snapshot_check_detects_a_corrupt_leaf_page_that_opening_does_not(self) -> None:
         data = bytearray(DB_SNAPSHOT)
         data[2 * 4096] ^= 1  # the first leaf's number
         db_snapshot = DBSnapshotReader(file_of(bytes(data)))

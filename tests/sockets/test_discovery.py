@@ -139,7 +139,7 @@ class DiscoveryErrorTests(DiscoveryCase):
             self.discovery_error(),
         )
 
-    def test_record_with_an_empty_target_means_no_service(self) -> None:
+    def test_srv_record_with_an_empty_target_is_treated_as_no_record(self) -> None:
         """See RFC 2782."""
         self.zone.records[PLAIN_SERVICE] = service(":0")
         self.assertIn("there are no SRV records for _etcd-server._tcp.example.com", self.discovery_error())

@@ -77,7 +77,7 @@ class ListeningTests(TestCase):
             return number
 
     @inlineCallbacks
-    def test_either_wildcard_listens_on_both_ipv4_and_ipv6(self) -> Any:
+    def test_ipv4_or_ipv6_wildcard_address_listens_on_both_ip_families(self) -> Any:
         """IPv4 clients do not get IPv4-mapped addresses."""
         for host in ("0.0.0.0", "::"):
             [(_, port), (_, other)] = self.listen((host, 0))

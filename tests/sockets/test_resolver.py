@@ -88,7 +88,7 @@ class LookUpTests(ResolverCase):
         self.host_resolver.look_up("m6")
         self.assertEqual(1, len(self.threads), "what was found is not kept")
 
-    def test_hanging_lookups_delay_no_others_up_to_the_limit(self) -> None:
+    def test_hanging_dns_lookups_do_not_delay_others_below_the_concurrency_limit(self) -> None:
         hanging = [
             self.host_resolver.look_up(f"silent{number}") for number in range(CONCURRENT_LOOKUPS_MAX - 1)
         ]

@@ -117,7 +117,7 @@ class SyncFailureTests(StoreDirectoryCase):
             listings.add(tuple(sorted(os.listdir(self.directory))))
         self.assertLess(1, len(listings))
 
-    def test_persistent_sync_failure_raises_store_in_doubt_and_keeps_both_stores(self) -> None:
+    def test_persistent_fsync_failure_fails_defragmentation_and_keeps_old_and_new_stores(self) -> None:
         with syncing_with(failing_fsync(4, calls=100)):
             error = self.assertRaises(StoreInDoubtError, self.defragment)
         self.assertIn(self.directory, str(error))
@@ -225,7 +225,7 @@ class RemovalTests(StoreDirectoryCase):
         remove_inactive_stores(StoreDirectory(self.directory))
         self.assertFalse(self.old.parent.exists())
 
-    def test_old_store_file_without_other_references_is_freed_gradually(self):
+    def test_disk_space_of_an_unreferenced_old_store_file_is_freed_in_steps(self):
         self.remove()
         self.assertEqual(3, removal.time.sleep.call_count)
 

@@ -431,7 +431,7 @@ class StoreFileTests(ConversionCase):
 class ToEtcdTests(ConversionCase):
     """``convert --to=etcd``."""
 
-    def test_entry_that_would_crash_etcd_is_refused_or_hidden_by_a_snapshot(self):
+    def test_entry_that_would_crash_etcd_blocks_conversion_until_applied_and_snapshotted(self):
         """It is refused while unapplied, and hidden once applied."""
         for kind, raw in (("appliers_set", b""), ("put", b"\x0a\x01k\x10\x01")):
             entries = [*ENTRIES, Entry(2, 8, RequestEncoder(1 << 48).encode(kind, raw))]
@@ -469,7 +469,7 @@ class ToEtcdTests(ConversionCase):
         self.convert_back_to_etcd()
         self.assert_applied(9, (1, 2))
 
-    def test_harmful_uncommitted_entry_prevents_conversion_and_stays_in_the_wal(self):
+    def test_uncommitted_entry_unsafe_for_etcd_prevents_conversion_and_stays_in_the_wal(self):
         self.with_refused_transaction(8)
         self.assertIn("entry 9", str(self.assertRaises(MemberError, self.convert_back_to_etcd)))
         self.assertEqual(9, verify(LocalFiles(), str(self.wal), 5, 1).entries[-1].index)

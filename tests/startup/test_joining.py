@@ -172,7 +172,7 @@ class JoinTests(FirstStartCase):
 
 
 class OldEtcdTests(FirstStartCase):
-    def test_etcd_3_4_is_refused_whichever_version_reveals_it(self) -> None:
+    def test_join_is_refused_if_the_peers_server_or_cluster_version_is_3_4(self) -> None:
         members = [member_json("a", 1), member_json("b", 2), member_json("c", 3, clientURLs=None)]
         for server, cluster in (("3.4.37", "3.4.0"), ("3.4.37", "3.0.0"), ("3.5.33", "3.4.0")):
             responses = {

@@ -11,7 +11,7 @@ READY_LINES = ("published local member", "enabled capabilities for version", "re
 class ReportingTests(ServiceCase):
     """Log lines and metrics."""
 
-    async def test_every_start_logs_each_readiness_line_once(self):
+    async def test_every_start_logs_the_messages_that_announce_readiness_exactly_once(self):
         """Supervisors wait for these lines."""
         for _ in range(2):
             with capturedLogs() as events:

@@ -27,7 +27,7 @@ def repairable(configured, voters, removed=(), learners=(), listed=()):
 
 
 class RepairRuleTests(SynchronousTestCase):
-    def test_voter_set_is_repairable_only_if_each_of_its_majorities_is_a_real_majority(self):
+    def test_wrong_voter_set_is_repairable_only_if_its_quorums_are_majorities_of_the_members(self):
         """This must hold both before and after any removal."""
         members = {1, 2, 3, 4, 5}
         for configured in filter(None, subsets([*members, 6, 7, 8])):

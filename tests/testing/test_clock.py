@@ -27,7 +27,7 @@ class SimulatedClockTests(SynchronousTestCase):
         self.clock.advance(2)
         self.assertEqual(["a", "b", "c", "d"], self.fired)
 
-    def test_nested_delay_is_measured_from_the_running_call(self) -> None:
+    def test_call_later_inside_a_callback_counts_from_that_callbacks_scheduled_time(self) -> None:
         seen: list[float] = []
         self.clock.callLater(1, lambda: self.clock.callLater(1, lambda: seen.append(self.clock.seconds())))
         self.clock.advance(5)
@@ -61,7 +61,7 @@ class MachineClockTests(SynchronousTestCase):
     def record_time(self) -> None:
         self.fired.append(self.world.seconds())
 
-    def test_fast_clock_fires_calls_early(self) -> None:
+    def test_machine_clock_at_double_rate_fires_delayed_calls_in_half_the_time(self) -> None:
         clock = MachineClock(self.world, rate=2.0, shown=100.0)
         clock.callLater(1, self.record_time)
         self.world.advance(3)

@@ -15,7 +15,7 @@ CASES = 150
 class TargetTests(SynchronousTestCase):
     """The seeds are fixed, so failures are reproducible; ``make fuzz`` runs more."""
 
-    def test_first_cases_of_every_fuzz_target_pass(self) -> None:
+    def test_short_run_of_every_fuzz_target_finds_no_failure(self) -> None:
         for name, target in TARGETS.items():
             cases, finding = run(name, target, 0, lambda cases: cases < CASES)
             self.assertIsNone(finding, f"{name}: {finding and finding.report}")

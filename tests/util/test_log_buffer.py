@@ -101,7 +101,7 @@ class BufferTests(SynchronousTestCase):
 
 
 class DestinationTests(SynchronousTestCase):
-    def test_a_full_pipe_gets_its_lines_once_it_is_read(self):
+    def test_log_lines_buffered_for_a_full_pipe_are_all_delivered_once_it_is_read(self):
         """This holds for a non-blocking pipe too."""
         for blocking in (True, False):
             reading, writing = os.pipe()

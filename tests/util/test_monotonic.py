@@ -227,7 +227,7 @@ class MonotonicReactorViewTests(SynchronousTestCase):
         self.addCleanup(cleanup)
         return view
 
-    def test_view_provides_reactor_interfaces_and_shares_its_state(self) -> None:
+    def test_monotonic_wrapper_provides_reactor_interfaces_and_shares_the_reactors_state(self) -> None:
         view = self.view()
         for interface in (IReactorTime, IReactorCore, IReactorTCP, IReactorFromThreads):
             verifyObject(interface, view)
@@ -246,7 +246,7 @@ class MonotonicReactorViewTests(SynchronousTestCase):
         call.cancel()
         self.assertLessEqual(len(reactor.getDelayedCalls()), len(existing_calls) + 1)
 
-    def test_connect_timeout_and_port_shutdown_use_the_view_timers(self) -> None:
+    def test_connect_timeout_and_port_shutdown_are_scheduled_on_the_monotonic_clock(self) -> None:
         view = self.view()
         port = view.listenTCP(0, Factory(), interface="127.0.0.1")
         connector = view.connectTCP("127.0.0.1", port.getHost().port, ClientFactory(), timeout=30)

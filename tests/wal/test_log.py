@@ -440,7 +440,7 @@ class SnapshotTests(WALTestCase):
         for first, path in zip(first_indexes, self.segments(), strict=True):
             self.assertEqual(first >= first_locked, self.locked(path), path)
 
-    def test_purge_deletes_released_segments_up_to_a_locked_one(self) -> None:
+    def test_purge_deletes_old_wal_segments_but_stops_at_the_first_locked_one(self) -> None:
         self.write_segments(150)
         wal, _ = self.reopen()
         names = self.segments()
@@ -508,7 +508,7 @@ class SnapshotTests(WALTestCase):
 class LongLogTests(WALTestCase):
     """Replay keeps a bounded amount of already applied entries in memory."""
 
-    def test_trimming_applied_entries_keeps_last_term_and_conf_changes(self) -> None:
+    def test_replay_that_omits_applied_entries_keeps_the_last_term_and_conf_changes(self) -> None:
         options = dataclasses.replace(OPTIONS, applied_bytes=1000)
         shortened = 0
         for seed in range(100):

@@ -102,7 +102,7 @@ class StreamTests(GatewayCase):
 class HTTP2Tests(GatewayCase):
     """JSON calls over HTTP/2."""
 
-    def test_responses_over_the_unread_limit_are_rejected_until_the_client_reads(self):
+    def test_requests_are_rejected_while_the_client_has_too_many_unread_response_bytes(self):
         fields = [(b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/v3/kv/range")]
         for size in (SLICE_BYTES // 2, SLICE_BYTES * 2):
             self.running.put(b"a", bytes(size))

@@ -132,7 +132,7 @@ class GatewayCase(HTTPCase):
 class GatewayTests(GatewayCase):
     """Requests over HTTP."""
 
-    def test_values_beyond_python_parser_limits_are_treated_as_bad_input(self):
+    def test_huge_json_numbers_raise_mapping_error_and_surrogate_enum_names_are_ignored(self):
         for number in ("9" * 5000, f'"{"9" * 5000}"', "1e" + "9" * 30):
             self.assertRaises(MappingError, parse_json, f'{{"limit": {number}}}', pb.RangeRequest())
         self.assertEqual(pb.RangeRequest(), parse_json(r'{"sort_order": "\ud800"}', pb.RangeRequest()))

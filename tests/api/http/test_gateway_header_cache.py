@@ -174,7 +174,7 @@ class HeaderCacheTests(GatewayCase):
         with mock.patch("twisted.web.http.HTTPChannel.lineReceived", side_effect=AssertionError):
             self.assertIn(b"200 OK", self.normalized_output([REQUESTS[3], REQUESTS[4], REQUESTS[3]]))
 
-    def test_finished_request_releases_its_response_and_trailing_input(self):
+    def test_finished_request_frees_its_response_body_and_pipelined_input_buffers(self):
         repeated = CachedRequest(CacheEntry(0, b"", mock.Mock()), mock.Mock())
         repeated.data_received(b"next request")
         repeated.write(b"response")

@@ -46,7 +46,7 @@ class DocumentSplittingTests(SynchronousTestCase):
                 found += documents.split(body[at : at + length])
             self.assertEqual((whole, b""), (found, documents.buffer), length)
 
-    def test_input_that_is_not_an_object_is_yielded_last_and_unchanged(self) -> None:
+    def test_json_splitter_yields_trailing_non_object_input_unchanged(self) -> None:
         for garbage in (b"x{}", b"[{}]", b'"{}"', b"1", b"}{}", b"\\{}"):
             self.assertEqual([b"{}", garbage], list(DocumentSplitter().split(b"{} " + garbage)))
 

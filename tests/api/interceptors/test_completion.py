@@ -53,7 +53,7 @@ class FailingInterceptorTests(InterceptorCase):
     def test_responses_are_delivered_if_ending_a_span_raises(self):
         self.assert_harmless(Tracing(Mock(start_span=lambda *arguments: Mock(end=broken))))
 
-    def test_broken_call_wrapper_fails_its_calls_but_entries_are_still_applied(self):
+    def test_interceptor_that_raises_on_reply_fails_the_rpc_but_the_write_is_applied(self):
 
         class Wrapper(EndingCall):
             reply = send_prefixed = broken

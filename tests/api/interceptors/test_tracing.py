@@ -221,7 +221,7 @@ class SpanQueueTests(SynchronousTestCase):
         self.clock.advance(spans.EXPORT_INTERVAL_SECONDS)
         self.assertEqual([0, 1], self.received())
 
-    def test_finish_flushes_queued_spans_and_leaves_no_timer(self) -> None:
+    def test_graceful_shutdown_exports_queued_spans_and_leaves_no_timer(self) -> None:
         self.end_spans(3)
         self.successResultOf(self.queue.finish())
         self.queue.close()
@@ -249,7 +249,7 @@ class SpanQueueTests(SynchronousTestCase):
         held.append(Deferred())
         return held[-1]
 
-    def test_close_without_finish_discards_spans_and_cancels_the_timer(self) -> None:
+    def test_closing_without_a_flush_discards_queued_spans_and_cancels_the_timer(self) -> None:
         self.end_spans(1)
         self.queue.close()
         self.clock.advance(spans.EXPORT_INTERVAL_SECONDS)

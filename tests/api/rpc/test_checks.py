@@ -53,7 +53,7 @@ class SingleRequestTests(SynchronousTestCase):
             self.assertRaises(InvalidSortOptionError, check_range, RangeRequest(key=b"k", **fields))
             self.assertRaises(EmptyKeyError, check_range, RangeRequest(**fields))
 
-    def test_put_rejects_empty_key_then_ignored_value_then_ignored_lease(self) -> None:
+    def test_put_checks_empty_key_then_ignore_value_conflict_then_ignore_lease_conflict(self) -> None:
         check_put(PutRequest(key=b"k", ignore_value=True, ignore_lease=True))
         check_put(PutRequest(key=b"k", value=b"v", lease=5))
         check_put(PutRequest(key=b"k", value=b"v", ignore_lease=True))
@@ -89,7 +89,7 @@ class OperationLimitTests(TxnCase):
             check_txn(request, 3)
             self.assertRaises(TooManyOpsError, check_txn, request, 2)
 
-    def test_nested_txn_limit_is_what_its_parent_leaves_unused(self) -> None:
+    def test_nested_txn_may_have_max_txn_ops_minus_its_parents_operation_count(self) -> None:
         """Siblings do not share it."""
         two, three = op_txn(*[op_range(b"k")] * 2), op_txn(*[op_range(b"k")] * 3)
         self.assert_accepted(two, two, limit=4)
@@ -99,7 +99,7 @@ class OperationLimitTests(TxnCase):
         self.assert_rejected(TooManyOpsError, op_txn(op_txn(op_range(b"k"))), limit=2)
         self.assert_accepted(op_txn(), limit=1)
 
-    def test_nested_txn_limit_is_reduced_by_the_parents_longest_list(self) -> None:
+    def test_parents_compares_and_other_branch_also_reduce_max_txn_ops_of_a_nested_txn(self) -> None:
         nested = op_txn(*[op_range(b"k")] * 2)
         check_txn(TxnRequest(success=[nested], failure=[op_range(b"k")] * 3), 5)
         self.assertRaises(
@@ -201,7 +201,7 @@ class WriteConflictTests(TxnCase):
             self.assert_rejected(DuplicateKeyError, op_put(b"k"), op_txn(delete))
             self.assert_rejected(DuplicateKeyError, op_txn(failure=[op_txn(delete)]), op_put(b"k"))
 
-    def test_nested_put_conflicts_only_with_an_earlier_siblings_delete(self) -> None:
+    def test_sibling_nested_txns_may_put_then_delete_a_key_but_not_delete_then_put_it(self) -> None:
         put, delete = op_txn(op_put(b"k")), op_txn(op_delete(b"a", b"z"))
         self.assert_accepted(put, delete)
         self.assert_rejected(DuplicateKeyError, delete, put)

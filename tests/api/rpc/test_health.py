@@ -23,7 +23,7 @@ STOPPED = (Code.UNAVAILABLE, "etcdserver: server stopped")
 class HealthTests(APICase):
     """The unary Check and List RPCs."""
 
-    def test_health_check_knows_only_the_empty_service_name(self) -> None:
+    def test_health_check_returns_serving_for_the_empty_service_name_else_not_found(self) -> None:
         response = self.call(SERVICE + "Check", HealthCheckRequest(), HealthCheckResponse)
         self.assertEqual(SERVING, response.status)
         self.assertEqual(

@@ -266,7 +266,7 @@ class KeepAliveTests(LeaseCase):
         self.renew(receiver, 7)
         self.assertEqual((Code.UNAVAILABLE, "etcdserver: no leader"), call.status)
 
-    def test_keepalive_metadata_is_checked_when_the_stream_opens(self) -> None:
+    def test_keepalive_stream_with_an_invalid_client_version_is_rejected_on_opening(self) -> None:
         call, _ = self.open((b"client-api-version", b"\xff"))
         assert call.status is not None
         self.assertEqual(Code.INVALID_ARGUMENT, call.status[0])

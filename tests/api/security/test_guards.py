@@ -154,7 +154,7 @@ class GuardTests(APICase):
                 self.auth.enable()
                 self.assert_refused(path, call, "user name is empty")
 
-    def test_postponed_anonymous_read_is_rejected_once_auth_is_enabled(self):
+    def test_anonymous_read_is_rejected_if_auth_is_enabled_before_it_is_reexecuted(self):
         self.auth.disable()
         call = self.start(KV + "Range", range_end=b"l")
         self.running.end_turn()

@@ -43,7 +43,7 @@ class InspectionTests(CtlCase):
         ):
             self.assertEqual(count, len(json.loads(self.run_ok(f"{line} -w json"))[field]), line)
 
-    def test_du_counts_deleted_keys_as_history(self):
+    def test_du_command_reports_the_size_of_deleted_keys_as_history_bytes(self):
         self.assertEqual("0     0 B   50 B     /a/", self.run_ok("du").splitlines()[1])
 
     def test_top_prints_once_to_a_pipe_and_redraws_on_a_terminal(self):
@@ -52,7 +52,7 @@ class InspectionTests(CtlCase):
         self.assertEqual(STILL_RUNNING, result.status)
         self.assertGreater(result.output.count("\x1b[2JADDRESS"), 1)
 
-    def test_revert_rejects_malformed_future_or_unindexed_target(self):
+    def test_revert_rejects_a_malformed_target_a_future_revision_or_an_unrecorded_time(self):
         for state in ("", "0", "-1", "-5m", "soon", "9" * 30, "9" * 30 + "h", "0001-01-01"):
             self.assertIn("needs a revision", self.run_failing(f"revert k --to={state}", 128))
         self.assertIn("future revision", self.run_failing("revert k --to 99", 1))

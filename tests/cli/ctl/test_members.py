@@ -239,7 +239,7 @@ class MaintenanceTests(StubChannelCase):
             self.assertEqual(action, channel.requests[-1][1].action)
         self.assertEqual("TARGET_VERSION not provided", self.run_failing("downgrade enable", 128))
 
-    def test_a_snapshot_that_does_not_fit_is_not_saved(self) -> None:
+    def test_snapshot_save_fails_and_leaves_no_file_without_enough_free_space(self) -> None:
         """The first response announces the size."""
         path = self.mktemp()
         self.stub_responses(Snapshot=[rpc.SnapshotResponse(blob=b"x", remaining_bytes=1 << 62)])

@@ -69,7 +69,7 @@ GLOBAL OPTIONS:
         self.assertEqual(beginning, result.output[: len(beginning)])
         self.assertNotIn("auth-jwt-token", result.output)
 
-    def test_group_without_valid_subcommand_lists_its_subcommands(self) -> None:
+    def test_parent_command_without_a_valid_subcommand_lists_its_subcommands(self) -> None:
         output = self.run_ok("lease")
         self.assertIn("\n  keep-alive\tRenew a lease until interrupted\n", output)
         self.assertEqual(output, self.run_ok("lease nope"))

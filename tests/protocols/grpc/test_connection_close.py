@@ -67,7 +67,7 @@ class ConnectionCloseTests(Case):
         self.end_turn()
         self.assertEqual((False, [b"fine"]), (good.disconnecting, self.responses_on(good)[1].messages))
 
-    def test_exception_at_a_deadline_closes_only_its_own_connection(self) -> None:
+    def test_handler_exception_while_a_call_times_out_closes_only_its_own_connection(self) -> None:
         (broken, bad), (fine, good) = self.connect(), self.connect()
         timed = headers(1, request(STREAM, (b"grpc-timeout", b"1S")))
         broken.dataReceived(timed)

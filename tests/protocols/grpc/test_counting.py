@@ -70,7 +70,7 @@ class CountingTests(Case):
         self.send_frames(headers(3, request(REFUSE)))
         self.assertEqual({Code.OK: 0, Code.UNAVAILABLE: 1}, self.totals(REFUSE).handled)
 
-    def test_calls_without_a_label_or_beyond_the_label_limit_are_not_counted(self) -> None:
+    def test_call_metrics_omit_unknown_methods_and_methods_beyond_the_label_limit(self) -> None:
         self.patch(counting, "METRIC_LABELS_MAX", 1)
         for stream, path in ((1, ECHO), (3, b"/no"), (5, WAIT), (7, ECHO)):
             self.send_frames(headers(stream, request(path)), data(stream, message(b"")))

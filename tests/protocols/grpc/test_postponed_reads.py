@@ -53,7 +53,7 @@ class PostponedReadTests(Case):
             n: response.status[0] for n, response in self.responses_on(transport).items() if response.ended
         }
 
-    def test_postponed_reads_run_in_order_as_the_client_catches_up(self) -> None:
+    def test_reads_postponed_by_backpressure_run_in_order_as_the_client_consumes_responses(self) -> None:
         protocol, transport = self.connect_with_reads(6)
         for call in self.waiting:
             self.read(call)
@@ -71,7 +71,7 @@ class PostponedReadTests(Case):
         self.assertEqual([bytes(LARGE)], self.responses_on(transport)[11].messages)
         self.assertEqual((0, 0), (producer.grpc.unread_bytes(), producer.grpc.in_progress))
 
-    def test_unread_read_responses_do_not_cause_other_calls_to_fail(self) -> None:
+    def test_backlog_of_large_read_responses_does_not_cause_other_calls_to_fail(self) -> None:
         protocol, transport = self.connect_with_reads(3)
         for call in self.waiting:
             self.read(call)
@@ -80,7 +80,7 @@ class PostponedReadTests(Case):
         self.run_turns()
         self.assertEqual({7: 0, 9: 0}, self.codes(transport))
 
-    def test_postponed_reads_run_one_at_a_time(self) -> None:
+    def test_reads_postponed_by_backpressure_resume_one_at_a_time(self) -> None:
         protocol, transport = self.connect_with_reads(4)
         slow = self.waiting[2]
         for call in self.waiting:

@@ -35,7 +35,7 @@ class UnaryTests(Case):
         self.assertTrue(response.ended)
         self.assert_no_call_state()
 
-    def test_receive_counts_dispatched_calls_but_not_rejected_ones(self) -> None:
+    def test_receive_returns_the_number_of_calls_dispatched_to_handlers(self) -> None:
         self.assertEqual(1, self.send_frames(headers(1, request()), data(1, message(b"one"))))
         both = headers(3, request()) + data(3, message(b"two"))
         both += headers(5, request()) + data(5, b"\0\0\0\0\1", end=False) + data(5, b"3")
@@ -63,7 +63,7 @@ class UnaryTests(Case):
         self.assertTrue(self.responses[1].ended)
         self.assert_no_call_state()
 
-    def test_last_frame_of_a_long_body_is_not_mistaken_for_a_message(self) -> None:
+    def test_last_data_frame_of_a_long_message_is_not_parsed_as_a_separate_message(self) -> None:
         body = bytes(512 * 1024 - 5) + message(b"inner")
         self.send_frames(headers(1, request(WAIT)))
         self.send_body(1, message(body), end=True)
@@ -138,7 +138,7 @@ class UnaryTests(Case):
         self.assertEqual(GOAWAY, self.responses.others[-1].kind)
         self.assert_no_call_state()
 
-    def test_pending_output_is_signalled_only_once_until_the_caller_collects_it(self) -> None:
+    def test_output_ready_callback_fires_only_once_until_the_output_is_taken(self) -> None:
         self.assertEqual(0, self.wakes)
         self.server.receive(b"".join(headers(n, request()) + data(n, message(b"")) for n in (1, 3, 5)), 0.0)
         self.assertEqual(1, self.wakes)
@@ -363,7 +363,7 @@ class StreamTests(Case):
         self.send_frames()
         self.assertEqual([bytes(95), bytes(50), b""], self.responses[1].messages)
 
-    def test_finished_stream_drains_without_notifying_its_receiver(self) -> None:
+    def test_finished_stream_sends_its_queued_data_without_further_handler_callbacks(self) -> None:
         receiver = self.open()
         self.send_frames(setting((4, 10)))
         receiver.call.send(bytes(50))

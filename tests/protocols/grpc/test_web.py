@@ -133,7 +133,7 @@ class HTTPRequestTests(WebCase):
         request = headers(1, http_request(b"/", b"POST"), end=False) + data(1, b"abcdef")
         self.assertEqual(b"POST / a:1 abcdef", self.get(1, request).body)
 
-    def test_request_body_is_forwarded_however_it_is_framed(self) -> None:
+    def test_request_body_reaches_the_http_resource_however_it_is_split_into_data_frames(self) -> None:
         length = (b"content-length", b"6")
         for stream, more, pieces in (
             (1, [], [b"abcdef"]),

@@ -223,7 +223,7 @@ class FloodTests(Case):
             free = (sent + frames) / floods.BYTES_PER_FREE_TINY_UPDATE
             self.assertLess(abs(floods.TINY_UPDATE_LIMIT.burst + free - frames), 2)
 
-    def test_window_updates_are_limited_unless_data_was_sent(self) -> None:
+    def test_window_update_flood_closes_the_connection_unless_the_server_sent_data(self) -> None:
         self.open(1)
         for _ in range(floods.WINDOW_UPDATE_ALLOWANCE):
             self.send_frames(window(1, 1))

@@ -215,7 +215,7 @@ class AgreementTests(SynchronousTestCase):
 
     @given(st.lists(st.tuples(header_lists, st.booleans(), st.sampled_from([None, 0, 60, 200, 4096]))))
     @property_settings
-    def test_decodes_what_the_library_encodes(
+    def test_decoder_reads_header_blocks_encoded_by_the_hpack_library(
         self, blocks: list[tuple[list[Header], bool, int | None]]
     ) -> None:
         """Over a connection with table size changes, Huffman on and off, both decoders see the same."""
@@ -234,7 +234,7 @@ class AgreementTests(SynchronousTestCase):
 
     @given(st.lists(header_lists, max_size=4))
     @property_settings
-    def test_library_decodes_what_we_encode(self, blocks: list[list[Header]]) -> None:
+    def test_hpack_library_decodes_header_blocks_from_our_encoder(self, blocks: list[list[Header]]) -> None:
         """Our blocks mean the same to the library and to us, and touch no table."""
         theirs, ours = hpack.Decoder(), Decoder()
         for block in blocks:
@@ -248,7 +248,7 @@ class AgreementTests(SynchronousTestCase):
             block = [(b"n", b"v" * length)]
             self.assertEqual(block, Decoder().decode(encode(block)))
 
-    def test_only_blocks_that_modify_the_table_are_flagged(self) -> None:
+    def test_table_changed_is_true_only_after_a_block_that_modifies_the_dynamic_table(self) -> None:
         decoder, encoder = Decoder(), hpack.Encoder()
         block = [(b"name", b"value")]
         for touched in (True, False, False):

@@ -226,7 +226,7 @@ class SendingWindowTests(Case):
         self.assertLess(max(sent), BYTES_PER_TURN_MAX + FRAME_BYTES_MAX)
         self.assertFalse(self.server.ready)
 
-    def test_held_data_is_not_sent_until_release(self) -> None:
+    def test_data_queued_while_output_is_paused_is_sent_only_when_output_resumes(self) -> None:
         stream = self.open(1)
         self.server.pause_output()
         self.assertEqual(100, self.server.send_data(stream, bytes(100)))

@@ -48,7 +48,7 @@ class AddressTests(SynchronousTestCase):
         result: str = self.successResultOf(checking)
         return result
 
-    def test_listed_address_is_accepted_in_any_notation_without_a_lookup(self) -> None:
+    def test_peer_ip_listed_in_the_certificate_is_accepted_in_any_notation_without_dns(self) -> None:
         for host, *listed in (
             ("10.0.0.1", "10.0.0.1"),
             ("10.0.0.1", "c.test", "10.0.0.9", "10.0.0.1"),

@@ -62,7 +62,7 @@ class AdmissionTests(TLSCase):
         self.checks[-1][1].callback(reason)
         self.pump()
 
-    def test_data_buffered_during_the_check_is_delivered_once_in_order(self) -> None:
+    def test_data_received_during_the_certificate_check_is_delivered_afterwards_in_order(self) -> None:
         dialer = self.dial()
         self.assertEqual(("CN=client", b""), (self.checks[0][0], self.inner.received))
         self.finish_check("")
@@ -81,7 +81,7 @@ class AdmissionTests(TLSCase):
             self.assertEqual(b"", self.inner.received)
         self.assertEqual(["x"], [reason for _, reason in self.reported])
 
-    def test_failed_check_is_only_reported_in_non_strict_mode(self) -> None:
+    def test_non_strict_mode_reports_a_failed_certificate_check_but_keeps_the_connection(self) -> None:
         self.admit(is_strict=False)
         dialer = self.dial()
         self.finish_check("x")
@@ -104,7 +104,7 @@ class AdmissionTests(TLSCase):
         self.finish_check("x")
         self.assertEqual((b"", []), (self.inner.received, self.reported))
 
-    def test_connection_without_a_certificate_is_not_checked(self) -> None:
+    def test_connection_without_a_client_certificate_skips_the_certificate_check(self) -> None:
         self.harness = TLSHarness(self.server(trusted_ca_file=""))
         self.admit()
         self.dial()

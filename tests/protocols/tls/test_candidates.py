@@ -118,7 +118,7 @@ class SameNameTests(SynchronousTestCase):
                 {path == self.old.ca_file}, self.outcomes(pair, ["client"], crl_file=lists.crl_file())
             )
 
-    def test_hostname_and_allowed_names_are_still_checked(self):
+    def test_hostname_and_allowed_names_are_enforced_when_two_cas_share_a_name(self):
         self.assert_rejected(self.new.issue("a", ["other.test"]), roles=["server"])
         self.assert_rejected(self.new.issue("a", HOSTS), allowed_cns=("b",))
         self.assert_rejected(self.new.issue("a", HOSTS), allowed_hostnames=("other.test",))

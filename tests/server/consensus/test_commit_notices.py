@@ -142,7 +142,7 @@ class CommitNoticeTests(SynchronousTestCase):
         self.wal.release()
         self.successResultOf(stopped)
 
-    def test_next_append_replaces_the_delayed_commit_notice(self) -> None:
+    def test_next_append_carries_the_commit_index_so_no_separate_update_is_sent(self) -> None:
         self.put()
         self.receive(MessageType.APP_RESP, index=3)
         self.events.clear()
@@ -151,7 +151,7 @@ class CommitNoticeTests(SynchronousTestCase):
         self.clock.advance(NOTICE_DELAY_SECONDS)
         self.assertEqual(2, len(self.events))
 
-    def test_delayed_commit_notice_is_sent_before_read_index_messages(self) -> None:
+    def test_delayed_commit_index_update_is_sent_before_read_index_messages(self) -> None:
         self.put()
         self.receive(MessageType.APP_RESP, index=3)
         self.events.clear()
@@ -162,7 +162,7 @@ class CommitNoticeTests(SynchronousTestCase):
         self.assertEqual({(TWO, 0, 3), (THREE, 0, 3)}, set(self.events[:2]))
         self.assertGreater(len(self.events), 2)
 
-    def test_commit_notice_timer_sends_no_message_that_awaits_a_save(self) -> None:
+    def test_delayed_commit_index_update_does_not_release_messages_awaiting_a_wal_save(self) -> None:
         self.put()
         self.receive(MessageType.APP_RESP, index=3)
         self.wal.holding = True

@@ -38,7 +38,7 @@ class ProposalValidationTests(SynchronousTestCase):
         for data in (b"", b"\xff\xff\xff\xff", b"\x08\x01", put[:-1], unknown):
             self.assertFalse(validate_forwarded_proposal(Entry(0, 0, data), Roster()), data)
 
-    def test_invalid_peer_urls_are_dropped_but_do_not_block_a_promotion(self) -> None:
+    def test_membership_change_with_invalid_peer_urls_is_dropped_unless_it_is_a_promotion(self) -> None:
         for urls in ((), ("http://a :1",), ("http://a:1", "http://${IP}:1")):
             member = MEMBER._replace(peer_urls=urls)
             for kind in (

@@ -63,7 +63,7 @@ class ProposalsTests(SynchronousTestCase):
             self.assertIs(client, self.proposals.take(committed).waiter)
             self.assertIsNone(self.proposals.take(committed))
 
-    def test_leader_proposes_queued_requests_as_one_batch_before_changes(self) -> None:
+    def test_leader_proposes_queued_requests_as_one_batch_before_conf_changes(self) -> None:
         change = ConfChange(1)
         self.add(b"a", b"b")
         self.proposals.add_conf_change(change)

@@ -137,7 +137,7 @@ class CapabilitiesTests(SynchronousTestCase):
         self.peers.replies = {2: self.all_capabilities, 3: TimeoutError()}
         self.assertIn("m3 runs an earlier release", self.rejection_message())
 
-    def test_member_added_during_a_check_is_also_queried(self) -> None:
+    def test_member_added_during_a_capability_check_is_also_asked_for_its_capabilities(self) -> None:
         delayed_reply: Deferred[bytes] = Deferred()
         self.peers.replies = {2: self.all_capabilities, 3: delayed_reply, 0xABC: FIRST_RELEASE_REPLY}
         checked = self.capabilities.check(KIND)

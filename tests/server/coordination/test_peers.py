@@ -337,7 +337,7 @@ class SnapshotTests(PeersCase):
         self.peers.send([self.message])
         self.assertEqual(8, len(self.snapshot_transfer.images))
 
-    def test_rejected_snapshot_does_not_free_a_transfer_slot(self) -> None:
+    def test_snapshot_refused_at_the_concurrency_limit_does_not_let_the_next_one_through(self) -> None:
         self.patch(module, "OUTGOING_SNAPSHOTS_MAX", 1)
         for _ in range(3):
             self.peers.send([self.message])
@@ -438,7 +438,7 @@ class PeerRPCTests(PeersCase):
         self.clock.pump([0.1] * 80)
         self.failureResultOf(response, NoLeaderError)
 
-    def test_rpc_integer_must_be_exactly_eight_bytes(self) -> None:
+    def test_decode_uint64_rejects_rpc_payloads_that_are_not_eight_bytes(self) -> None:
         self.assertEqual(258, module.decode_uint64(b"\0\0\0\0\0\0\1\2"))
         for data in (b"", b"\1", bytes(7), bytes(9), bytes(1 << 20)):
             self.assertRaises(BadAnswerError, module.decode_uint64, data)

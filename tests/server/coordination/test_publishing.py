@@ -56,12 +56,12 @@ class PublishingTests(SynchronousTestCase):
         self.clock.advance(RETRY_SECONDS)
         self.assertEqual(before + 1, len(self.proposed))
 
-    def test_rejected_publication_is_retried(self) -> None:
+    def test_rejected_proposal_of_member_attributes_is_retried(self) -> None:
         self.publisher.fail(Code.UNAVAILABLE, "etcdserver: no leader")
         self.clock.advance(RETRY_SECONDS)
         self.assertEqual(2, len(self.proposed))
 
-    def test_stopped_publisher_does_not_retry(self) -> None:
+    def test_member_attributes_are_not_proposed_again_after_stop(self) -> None:
         self.publisher.stop()
         self.publisher.fail(Code.UNAVAILABLE, "etcdserver: server stopped")
         self.clock.advance(10 * RETRY_SECONDS)

@@ -40,7 +40,7 @@ class TickAdvanceTests(SynchronousTestCase):
         self.clock.advance(POLL_SECONDS)
         return self.advances
 
-    def test_ticks_are_advanced_once_when_two_peers_are_connected(self) -> None:
+    def test_election_ticks_are_fast_forwarded_once_when_two_peers_are_connected(self) -> None:
         self.assertEqual(0, self.advances_after_poll())
         self.connected_peers = 1
         self.assertEqual(0, self.advances_after_poll())

@@ -32,17 +32,17 @@ class AutoDefragmentationTests(SynchronousTestCase):
         self.storage.compactions.finished_at = self.clock.seconds()
         return self.runs_after(1)
 
-    def test_auto_defrag_requires_a_compaction_minimum_size_and_free_share(self):
+    def test_auto_defrag_runs_only_after_compacting_a_large_database_that_is_half_free(self):
         self.assertEqual(0, self.runs_after(10))
         self.assertEqual(0, self.runs_after_compaction(size=DATABASE_BYTES_MIN - 1))
         self.assertEqual(0, self.runs_after_compaction(used=DATABASE_BYTES_MIN // 2 + 1))
         self.assertEqual(1, self.runs_after_compaction(used=DATABASE_BYTES_MIN // 2))
 
-    def test_compaction_soon_after_a_defrag_is_handled_when_the_pause_ends(self):
+    def test_compaction_during_the_cooldown_triggers_a_defrag_when_the_cooldown_ends(self):
         self.assertEqual([1, 1], [self.runs_after_compaction() for _ in range(2)])
         self.assertEqual(2, self.runs_after(COOLDOWN_SECONDS))
 
-    def test_each_failed_defragmentation_doubles_the_pause(self):
+    def test_each_failed_defragmentation_doubles_the_retry_delay(self):
         self.storage.defragmentation.run.side_effect = lambda: fail(OSError("full"))
         self.runs_after_compaction()
         self.assertEqual([1, 2, 2, 2, 2, 3], [self.runs_after(COOLDOWN_SECONDS) for _ in range(6)])

@@ -65,7 +65,7 @@ class CommitterTests(SynchronousTestCase):
         self.clock.pump([0.1] * 3)
         self.assertEqual(1, self.stamps)
 
-    def test_full_batch_is_committed_whole_before_the_interval(self) -> None:
+    def test_batch_over_the_size_limit_is_committed_whole_without_waiting_for_the_timer(self) -> None:
         self.put(b"a", b"b")
         self.committer.commit_if_full()
         self.assertEqual([], self.written)
@@ -73,7 +73,7 @@ class CommitterTests(SynchronousTestCase):
         self.committer.commit_if_full()
         self.assertEqual([[b"a", b"b", b"c", b"d"]], self.written)
 
-    def test_large_batch_marks_the_backend_busy_and_is_freed_in_the_writer(self) -> None:
+    def test_large_batch_marks_the_backend_busy_and_is_deallocated_in_the_writer_thread(self) -> None:
         self.patch(pending_module, "PART_RECORDS_MAX", 5)
         returned: list[list[pending_module.BucketWrites]] = []
         committed = self.pending.drop_committed_batch

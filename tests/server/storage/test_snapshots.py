@@ -244,7 +244,7 @@ class PurgeTests(SnapshotCase):
         self.running.clock.advance(PURGE_INTERVAL_SECONDS)
         self.assertEqual([5, 5], self.purge_calls)
 
-    def test_unrecorded_snapshots_do_not_count_towards_the_retention_limit(self) -> None:
+    def test_snapshot_files_not_recorded_in_the_wal_do_not_count_towards_the_retention_limit(self) -> None:
         self.put(60)
         recorded = self.running.snapshots.snapshot_index
         for index in range(recorded + 1, recorded + 20):
@@ -310,7 +310,7 @@ class MemoryLogTests(SynchronousTestCase):
             self.assertGreaterEqual(kept, min(last, 250))
             self.assertLessEqual(kept, 250 + COMPACT_EVERY)
 
-    def test_snapshot_in_flight_raises_the_entry_limit_but_not_the_byte_limit(self) -> None:
+    def test_log_retains_extra_entries_up_to_its_byte_limit_while_a_snapshot_is_being_sent(self) -> None:
         log = LogTrimmer(self.storage, 100, bytes_max=20_000)
         for first in range(1, 1000, 100):
             self.storage.append([Entry(1, index, bytes(10)) for index in range(first, first + 100)])

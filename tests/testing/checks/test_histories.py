@@ -19,7 +19,7 @@ def descriptions(violations: list[Violation]) -> list[str]:
 class HistoryTests(SynchronousTestCase):
     """Random clients, delays, unknown outcomes, compactions, leases, locks, and watches that break."""
 
-    def test_checker_accepts_valid_histories_with_member_histories_and_terms(self) -> None:
+    def test_checker_finds_no_violations_in_histories_from_a_correct_cluster(self) -> None:
         unknown = resumed = compacted = expired = 0
         for seed in [*SEEDS, *MORE_SEEDS]:
             simulated = world(seed) if seed in SEEDS else World(seed).run()

@@ -264,7 +264,7 @@ class LockTests(MutationCase):
         found: list[Violation] = list(check_locks([one, two], witness))
         self.assertEqual([Rule.ONE_HOLDER], [violation.rule for violation in found])
 
-    def test_lock_call_of_unknown_outcome_may_create_and_delete_its_key(self) -> None:
+    def test_checker_accepts_key_changes_caused_by_a_lock_call_of_unknown_outcome(self) -> None:
         enter = Event(kv={"key": b"l/7", "lease": 7, "create_revision": 2, "mod_revision": 2, "version": 1})
         leave = Event(type=Event.DELETE, kv={"key": b"l/7", "mod_revision": 3})
         witness = Witness([Change(2, [enter]), Change(3, [leave])])

@@ -189,7 +189,7 @@ class WriteTests(MutationCase):
 
         self.assertCaught(Rule.REAL_TIME, mutate)
 
-    def test_write_of_unknown_outcome_cannot_account_for_a_revision_seen_before_its_call(self) -> None:
+    def test_write_of_unknown_outcome_observed_before_its_call_is_detected(self) -> None:
 
         def mutate(case: Case) -> Case | None:
             late = max(operation.called_at for operation in case.operations) + 10
@@ -346,7 +346,7 @@ class AssignTests(SynchronousTestCase):
         self.assertEqual({2: "c", 3: "a", 4: "b"}, self.chosen({2: "abc", 3: "a", 4: "ab"}))
         self.assertEqual({2: "b", 3: "a"}, self.chosen({2: "ab", 3: "a"}))
 
-    def test_each_write_is_assigned_to_at_most_one_revision(self) -> None:
+    def test_checker_matches_each_client_write_to_at_most_one_revision(self) -> None:
         self.assertEqual({2: "a"}, self.chosen({2: "a", 3: "a", 4: ""}))
 
 

@@ -267,7 +267,7 @@ class WatchTests(MutationCase):
 class SupersededEventTests(MutationCase):
     """A compaction may drop an event whose key changed again in the same revision."""
 
-    def test_missing_superseded_event_is_detected_unless_compacted(self) -> None:
+    def test_missing_event_for_a_key_changed_twice_in_one_revision_is_detected(self) -> None:
 
         def mutate(case: Case) -> Case | None:
             for watch in case.watches:
