@@ -31,7 +31,7 @@ from twistedetcd.protocols.http2.framing import (
     WINDOW_UPDATE,
     ErrorCode,
     frame,
-    unpack_header,
+    unpack_frame_header,
 )
 from twistedetcd.protocols.http2.hpack import Decoder, Header, HeaderBlockError, HeaderListTooLargeError
 
@@ -113,7 +113,7 @@ class ResponseParser:
         bodies = self._bodies
         at, end = 0, len(data)
         while end - at >= 9:
-            high, low, kind, flags, stream_id = unpack_header(data, at)
+            high, low, kind, flags, stream_id = unpack_frame_header(data, at)
             start = at + 9
             stop = start + (high << 8 | low)
             if stop > end:

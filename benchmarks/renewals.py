@@ -27,7 +27,7 @@ from twistedetcd.protocols.http2.framing import (
     RST_STREAM,
     SETTINGS,
     frame,
-    unpack_header,
+    unpack_frame_header,
 )
 from twistedetcd.protocols.http2.hpack import encode
 
@@ -77,7 +77,7 @@ class KeepAliveStreams:
             data = self._remainder + data
         at, end = 0, len(data)
         while end - at >= 9:
-            high, low, kind, flags, stream_id = unpack_header(data, at)
+            high, low, kind, flags, stream_id = unpack_frame_header(data, at)
             start = at + 9
             stop = start + (high << 8 | low)
             if stop > end:

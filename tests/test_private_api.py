@@ -17,7 +17,7 @@ from tests.protocols.test_writing import Socket
 from tests.protocols.tls import test_contexts
 from twistedetcd.protocols.tls import callbacks
 from twistedetcd.protocols.writing import can_write_now
-from twistedetcd.util.twisted_private import asyncio_loop, exit_signal, keep_io_thread
+from twistedetcd.util.twisted_private import asyncio_loop, exit_signal, skip_io_thread_registration
 
 ROOT = Path(twistedetcd.__file__).parent
 LIBRARIES = ("twisted.", "OpenSSL.")
@@ -82,7 +82,7 @@ class TwistedFallbackTests(SynchronousTestCase):
     def test_running_a_second_reactor_does_not_change_twisteds_registered_io_thread(self):
         reactor = MemoryReactorClock()
         self.patch(threadable, "ioThread", 1)
-        keep_io_thread(reactor)
+        skip_io_thread_registration(reactor)
         threadable.registerAsIOThread()
         reactor.run()
         self.assertEqual(1, threadable.ioThread)

@@ -46,7 +46,7 @@ from twistedetcd.errors import (
     StoreInDoubtError,
 )
 from twistedetcd.files.local import LocalFiles
-from twistedetcd.files.probe import SYNC_COUNT, median_sync_seconds
+from twistedetcd.files.probe import FSYNC_SAMPLE_COUNT, median_sync_seconds
 from twistedetcd.pb.rpc_pb2 import (
     AuthEnableRequest,
     AuthRoleAddRequest,
@@ -323,7 +323,7 @@ class LifecycleTests(ServiceCase):
     @inlineCallbacks
     def test_standalone_member_calls_sched_yield_but_an_embedded_one_does_not(self) -> Any:
         for standalone in (False, True):
-            self.patch(yielding, "standalone", standalone)
+            self.patch(yielding, "is_standalone_process", standalone)
             etcd = yield self.started()
             turn = etcd.client_ports[0].factory.turn
             with mock.patch("os.sched_yield") as sched_yield:
@@ -875,7 +875,7 @@ class DefragmentationTests(ServiceCase):
 
     @inlineCallbacks
     def test_limited_address_space_lowers_the_quota_and_allows_defragmentation(self) -> Any:
-        with mock.patch("twistedetcd.backends.lmdb._map_share_bytes", return_value=400 << 20):
+        with mock.patch("twistedetcd.backends.lmdb._address_space_bytes_per_map", return_value=400 << 20):
             etcd = yield self.started()
             yield etcd.member.defragmentation.run()
         self.assertEqual(300 << 20, etcd.member.quota.bytes_max)
@@ -980,7 +980,7 @@ class ProbeTests(SynchronousTestCase):
 
         files.open = opened  # type: ignore[method-assign]
         self.assertAlmostEqual(0.003, median_sync_seconds(files, directory, lambda: next(steps)))
-        self.assertEqual(SYNC_COUNT, len(syncs))
+        self.assertEqual(FSYNC_SAMPLE_COUNT, len(syncs))
         self.assertEqual([], os.listdir(directory))
 
 

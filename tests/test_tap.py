@@ -195,7 +195,7 @@ class ProcessTests(TapCase):
         self.patch(atexit, "register", exit_actions.append)
         self.patch(reactor, "callWhenRunning", lambda stop: stop())
         self.patch(reactor, "stop", lambda: exit_actions.append("stop"))
-        self.patch(tap.yielding, "standalone", False)
+        self.patch(tap.yielding, "is_standalone_process", False)
         for name in ("dump_threads_on_sigquit", "ignore_signals"):
             self.patch(tap, name, lambda: None)
         self.addCleanup(signal.signal, signal.SIGINT, signal.getsignal(signal.SIGINT))

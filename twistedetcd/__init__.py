@@ -9,14 +9,14 @@ import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from twistedetcd._moved import AliasFinder
+from twistedetcd._moved import MovedModuleFinder
 
 __version__ = "0.2.0"
 __all__ = []  # extended below, so that pydoctor documents each name in its own module
 __all__ += ["Config", "EtcdClient", "EtcdService", "Key", "TLSOptions", "aio", "connect", "errors"]
 __all__ += ["prefix", "sync", "txn"]
 
-sys.meta_path.insert(0, AliasFinder())
+sys.meta_path.insert(0, MovedModuleFinder())
 
 if TYPE_CHECKING:
     from twistedetcd import aio, errors, sync
@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from twistedetcd.protocols.tls import TLSOptions
     from twistedetcd.service import EtcdService
 else:
-    _MODULES = {"aio": "aio", "errors": "errors", "sync": "sync", "txn": "client.txn"}
-    _HOMES = {
+    _LAZY_SUBMODULE_PATHS = {"aio": "aio", "errors": "errors", "sync": "sync", "txn": "client.txn"}
+    _MODULE_BY_EXPORTED_NAME = {
         "Config": "config",
         "EtcdClient": "client.client",
         "EtcdService": "service",
@@ -39,10 +39,10 @@ else:
     }
 
     def __getattr__(name):
-        if name in _MODULES:
-            return import_module(f"{__name__}.{_MODULES[name]}")
-        if name in _HOMES:
-            return getattr(import_module(f"{__name__}.{_HOMES[name]}"), name)
+        if name in _LAZY_SUBMODULE_PATHS:
+            return import_module(f"{__name__}.{_LAZY_SUBMODULE_PATHS[name]}")
+        if name in _MODULE_BY_EXPORTED_NAME:
+            return getattr(import_module(f"{__name__}.{_MODULE_BY_EXPORTED_NAME[name]}"), name)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
     def __dir__():

@@ -13,7 +13,7 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import find_spec
 from types import CodeType, ModuleType
 
-MODULES = {
+MOVED_MODULES = {
     "aliases": "cli.aliases",
     "api.access": "api.security.access",
     "api.audit": "api.interceptors.audit",
@@ -164,7 +164,7 @@ MODULES = {
 }
 """Old module to new module, relative to ``twistedetcd``. A package's entry covers its submodules."""
 
-NAMES = {
+RENAMES_BY_MODULE = {
     "api.calls": {"Terms": "CallMetadata"},
     "api.http.cors": {"Visitors": "OriginPolicy"},
     "api.inprocess": {"Within": "LocalCalls"},
@@ -206,36 +206,38 @@ NAMES = {
 }
 """For each current module, its old names and their replacements."""
 
-_PREFIX = "twistedetcd."
+_PACKAGE_PREFIX = "twistedetcd."
 
 
-def current_name(module: str) -> str:
+def current_module_name(module: str) -> str:
     """Return a module's current name; both names are relative to ``twistedetcd``."""
     package, _, last = module.rpartition(".")
-    return MODULES.get(module) or (f"{current_name(package)}.{last}" if package else module)
+    return MOVED_MODULES.get(module) or (f"{current_module_name(package)}.{last}" if package else module)
 
 
-class AliasFinder:
+class MovedModuleFinder:
     """The import hook that keeps the old paths of moved modules and names importable."""
 
     def find_spec(
         self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         """Return the spec of a moved module or of one with renamed contents, else ``None``."""
-        if not name.startswith(_PREFIX):
+        if not name.startswith(_PACKAGE_PREFIX):
             return None
-        relative = name.removeprefix(_PREFIX)
-        current = _PREFIX + current_name(relative)
+        relative = name.removeprefix(_PACKAGE_PREFIX)
+        current = _PACKAGE_PREFIX + current_module_name(relative)
         if current != name:
             spec = find_spec(current)
-            return spec and ModuleSpec(name, _AliasLoader(current, str(spec.origin)), origin=spec.origin)
-        spec = PathFinder.find_spec(name, path) if relative in NAMES else None
+            return spec and ModuleSpec(
+                name, _MovedModuleLoader(current, str(spec.origin)), origin=spec.origin
+            )
+        spec = PathFinder.find_spec(name, path) if relative in RENAMES_BY_MODULE else None
         if spec is not None and isinstance(spec.loader, SourceFileLoader):
-            spec.loader = _RenamingLoader(name, spec.loader.path)
+            spec.loader = _OldNameAliasLoader(name, spec.loader.path)
         return spec
 
 
-class _AliasLoader(SourceFileLoader):
+class _MovedModuleLoader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         sys.modules[module.__name__] = import_module(self.name)
 
@@ -243,8 +245,8 @@ class _AliasLoader(SourceFileLoader):
         return super().get_code(self.name)  # for ``python -m`` with the old name
 
 
-class _RenamingLoader(SourceFileLoader):
+class _OldNameAliasLoader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
-        for old, new in NAMES[self.name.removeprefix(_PREFIX)].items():
+        for old, new in RENAMES_BY_MODULE[self.name.removeprefix(_PACKAGE_PREFIX)].items():
             setattr(module, old, getattr(module, new))

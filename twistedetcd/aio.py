@@ -55,12 +55,12 @@ def _resolve_futures_threadsafe(loop: asyncio.AbstractEventLoop, futures: list[a
         loop.call_soon_threadsafe(_resolve_futures, futures)
 
 
-async def _await_job(job: ReactorJob[T]) -> T:
+async def _await_reactor_job(job: ReactorJob[T]) -> T:
     """Await a call in the reactor's thread, propagating cancellation between asyncio and Twisted."""
     loop = asyncio.get_running_loop()
     done = loop.create_future()
     try:
-        job.start(partial(job.thread.add_to_batch, _resolve_futures_threadsafe, loop, done))
+        job.start(partial(job.thread.add_to_callback_batch, _resolve_futures_threadsafe, loop, done))
         await done
     except BaseException:
         job.cancel()
@@ -71,8 +71,8 @@ async def _await_job(job: ReactorJob[T]) -> T:
         raise asyncio.CancelledError from None
 
 
-async def _await_and_convert(job: ReactorJob[Any], convert: Callable[[Any], T]) -> T:
-    return convert(await _await_job(job))
+async def _await_converted_job_result(job: ReactorJob[Any], convert: Callable[[Any], T]) -> T:
+    return convert(await _await_reactor_job(job))
 
 
 async def _join_thread(thread: ReactorThread) -> None:
@@ -85,12 +85,12 @@ def _asyncio_method(
 ) -> Callable[Concatenate[Client, P], Coroutine[Any, Any, T]]:
     """Wrap a method of the Twisted client as an asyncio coroutine method."""
 
-    async def call(self: Client, /, *arguments: P.args, **keywords: P.kwargs) -> T:
+    async def call_client_method(self: Client, /, *arguments: P.args, **keywords: P.kwargs) -> T:
         thread, client, _ = self._get_session()
-        return await _await_job(ReactorJob(thread, partial(method, client, *arguments, **keywords)))
+        return await _await_reactor_job(ReactorJob(thread, partial(method, client, *arguments, **keywords)))
 
-    handles.copy_method_metadata(call, method)
-    return call
+    handles.copy_method_metadata(call_client_method, method)
+    return call_client_method
 
 
 class Stream(handles.BaseStream[T]):
@@ -100,7 +100,7 @@ class Stream(handles.BaseStream[T]):
         """Wait for the next item, or return ``None`` at the end."""
         item = self._pop_item()
         try:
-            while item is None and await _await_job(self._wait_for_items_job()):
+            while item is None and await _await_reactor_job(self._make_wait_for_items_job()):
                 item = self._pop_item()
         finally:
             del self  # a traceback must not keep an abandoned loop alive
@@ -127,7 +127,7 @@ class Watch(handles.BaseWatch, Stream[Event]):
     """
 
     async def __aenter__(self) -> Self:
-        await _await_job(self._wait_created_job())
+        await _await_reactor_job(self._make_wait_created_job())
         return self
 
     async def __aexit__(self, *exception: object) -> None:
@@ -146,10 +146,10 @@ class Mirror(handles.BaseMirror):
 
     async def wait_synced(self) -> None:
         """Wait until the initial keys are loaded."""
-        await _await_job(self._wait_synced_job())
+        await _await_reactor_job(self._make_wait_synced_job())
 
     def __aiter__(self) -> Stream[Event]:
-        return Stream(self._create_event_feed())
+        return Stream(self._create_event_queue())
 
     async def __aenter__(self) -> Self:
         await self.wait_synced()
@@ -165,12 +165,12 @@ class Lease(handles.BaseLease):
     async def revoke(self) -> None:
         """Revoke the lease, which deletes all keys attached to it."""
         if not self.is_over:
-            await _await_job(ReactorJob(self._thread, self._lease.revoke))
+            await _await_reactor_job(ReactorJob(self._thread, self._lease.revoke))
 
     async def wait_ended(self) -> None:
         """Wait until the lease is revoked or has expired."""
         if not self.is_over:
-            await _await_job(ReactorJob(self._thread, lambda: self._lease.ended))
+            await _await_reactor_job(ReactorJob(self._thread, lambda: self._lease.ended))
 
     async def during(self, work: Awaitable[T]) -> T:
         """Return the result of ``work``, or cancel it and raise `SessionExpiredError` if the lease ends."""
@@ -203,21 +203,21 @@ class _LockOrLeadership(handles.BaseHolder[H]):
     @property
     def lease(self) -> Lease:
         """The lease that backs this lock or leadership.  Once it expires, another client may take over."""
-        return Lease(self._thread, self._holder.lease)
+        return Lease(self._thread, self._lock_or_leadership.lease)
 
     async def release(self) -> None:
         """Release this lock or leadership.  This never affects a later acquisition."""
-        await _await_job(ReactorJob(self._thread, self._holder.release))
+        await _await_reactor_job(ReactorJob(self._thread, self._lock_or_leadership.release))
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *exception: object) -> None:
         if kind is None:
-            await _await_job(ReactorJob(self._thread, self._verify_and_release))
+            await _await_reactor_job(ReactorJob(self._thread, self._verify_held_and_release))
         else:
             with suppress(EtcdError):  # the block's own exception takes precedence
-                await _await_job(self._release_with_timeout())
+                await _await_reactor_job(self._release_with_timeout())
 
 
 class HeldLock(_LockOrLeadership[lock.HeldLock]):
@@ -229,7 +229,7 @@ class Leadership(_LockOrLeadership[election.Leadership]):
 
     async def proclaim(self, value: str | bytes) -> None:
         """Publish a new value to the observers, or raise `ElectionNotLeaderError`."""
-        await _await_job(ReactorJob(self._thread, partial(self._holder.proclaim, value)))
+        await _await_reactor_job(ReactorJob(self._thread, partial(self._lock_or_leadership.proclaim, value)))
 
     async def resign(self) -> None:
         """Let the next candidate become leader."""
@@ -258,11 +258,11 @@ class Lock(handles.BaseLock):
     def acquire(self) -> Coroutine[Any, Any, HeldLock]:
         """Wait until the lock is acquired, and return a ``HeldLock`` with its key and fencing token."""
         # The attempt belongs to the calling task, even if asyncio.wait_for runs it in another one.
-        return _await_and_convert(self._acquire(), partial(HeldLock, self._get_session().thread))
+        return _await_converted_job_result(self._acquire(), partial(HeldLock, self._get_session().thread))
 
     def try_acquire(self) -> Coroutine[Any, Any, bool]:
         """Acquire the lock only if it has no holder and no waiters, and return whether that succeeded."""
-        return _await_and_convert(self._try_acquire(), bool)
+        return _await_converted_job_result(self._try_acquire(), bool)
 
     async def release(self) -> None:
         """Release the ``HeldLock`` in this lock's `held` attribute. Does nothing if the lock is not held."""
@@ -282,15 +282,17 @@ class Election(handles.BaseElection):
 
     async def campaign(self, value: str | bytes) -> Leadership:
         """Become a candidate that publishes ``value``, and wait to be elected."""
-        return Leadership(self._get_session().thread, await _await_job(self._campaign_job(value)))
+        return Leadership(
+            self._get_session().thread, await _await_reactor_job(self._make_campaign_job(value))
+        )
 
     async def leader(self) -> KeyValue | None:
         """Return the current leader's key and value, or ``None`` if there is no leader."""
-        return await _await_job(ReactorJob(self._get_session().thread, self._get_election().leader))
+        return await _await_reactor_job(ReactorJob(self._get_session().thread, self._get_election().leader))
 
     def observe(self) -> Stream[KeyValue]:
         """Yield the current leader's key and value, and again whenever either changes."""
-        return Stream(self._create_leader_feed())
+        return Stream(self._create_leader_queue())
 
 
 class Transaction(handles.BaseTransaction):
@@ -298,7 +300,7 @@ class Transaction(handles.BaseTransaction):
 
     async def get(self, key: str | bytes) -> bytes | None:
         """Return the value of a key, or ``None`` if the key does not exist."""
-        return await _await_job(ReactorJob(self._thread, partial(self._transaction.get, key)))
+        return await _await_reactor_job(ReactorJob(self._thread, partial(self._transaction.get, key)))
 
 
 class Client(handles.BaseClient):
@@ -361,9 +363,9 @@ class Client(handles.BaseClient):
                 result = function(Transaction(thread, transaction))
                 if isinstance(result, Awaitable):
                     result = await result
-                if await _await_job(ReactorJob(thread, transaction._commit)):
+                if await _await_reactor_job(ReactorJob(thread, transaction._commit)):
                     return result
-            transaction = await _await_job(ReactorJob(thread, transaction._restart_after_backoff))
+            transaction = await _await_reactor_job(ReactorJob(thread, transaction._restart_after_backoff))
 
     def watch(
         self, key: str | bytes, end: str | bytes | None = None, revision: int = 0, prev_kv: bool = False
@@ -383,7 +385,7 @@ class Client(handles.BaseClient):
         """Grant a lease and keep it alive in the background."""
         thread, client, _ = self._get_session()
         granting = ReactorJob(thread, partial(client.lease, ttl_seconds), lambda lease: lease.give_up())
-        return Lease(thread, await _await_job(granting))
+        return Lease(thread, await _await_reactor_job(granting))
 
     def lock(self, name: str | bytes, ttl_seconds: int = DEFAULT_TTL_SECONDS) -> Lock:
         """Return a distributed `Lock`, not yet acquired, that is backed by a lease of ``ttl_seconds``."""
@@ -400,7 +402,7 @@ class Client(handles.BaseClient):
             thread.stop(client.close)
             await _join_thread(thread)
         elif not client.channel.closed:
-            await _await_job(ReactorJob(thread, client.close))
+            await _await_reactor_job(ReactorJob(thread, client.close))
 
     async def __aenter__(self) -> Self:
         return self
@@ -448,7 +450,7 @@ async def serve(config: Config | None = None, **options: Unpack[Options]) -> Asy
     """
     member = EmbeddedMember(config, options)
     try:
-        yield Member(Client(await _await_job(member.start())), member.urls)
+        yield Member(Client(await _await_reactor_job(member.start())), member.urls)
     finally:
         if not member.thread.is_in_forked_child:
             member.stop()

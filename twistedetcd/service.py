@@ -50,9 +50,9 @@ from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.http1.client import HTTPClient, HTTPResponse
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.sockets.discovery import discover, system_resolver
-from twistedetcd.sockets.listener_watch import ListenerWatch
+from twistedetcd.sockets.listener_watch import ClosedListenerMonitor
 from twistedetcd.sockets.security import ensure_auto_tls_certificates
-from twistedetcd.startup.advertising import default_host, with_advertise_address
+from twistedetcd.startup.advertising import default_route_address, with_advertise_address
 from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.startup.backend_selection import open_backend
 from twistedetcd.startup.clientports import ClientPorts, connections_max
@@ -135,7 +135,7 @@ class EtcdService(MultiService):
         self._base_reactor = reactor
         self._reactor: Any = None
         """The given reactor, or a view of it with monotonic timers."""
-        self._release_reactor: Callable[[], None] = lambda: None
+        self._release_monotonic_reactor: Callable[[], None] = lambda: None
         self._on_fatal = on_fatal
         self._transport_factory = transport
         self._join_info = joined
@@ -224,7 +224,7 @@ class EtcdService(MultiService):
         except OSError as error:
             raise MemberError(str(error)) from error
         needs_discovery = self._join_info is None and needs_discovery_or_peers(self._config, LocalFiles())
-        self._reactor, self._release_reactor = monotonic_reactor(self._base_reactor)
+        self._reactor, self._release_monotonic_reactor = monotonic_reactor(self._base_reactor)
         opened = None if needs_discovery else self._try_open_member(self._join_info)
         self._state = _ServiceState.STARTING
         super().startService()
@@ -247,7 +247,7 @@ class EtcdService(MultiService):
         quorum: Deferred[None] = Deferred()  # shields the member from cancellation
         opened.chainDeferred(quorum)
         await quorum
-        await self._listen()
+        await self._listen_for_clients()
 
     def _abort_unless_starting(self) -> None:
         """Abort a cancelled start; discovery mistakes a cancelled request for an unreachable peer."""
@@ -264,14 +264,14 @@ class EtcdService(MultiService):
             ready.callback(None)
             return
         if self._member is None:
-            self._release_reactor()
+            self._release_monotonic_reactor()
         if not failure.check(StoppedError):
             self._handle_fatal_error(failure)
         ready.errback(failure)
 
     async def _discover_cluster(self) -> JoinInfo | None:
         """Complete the configuration from the host, DNS and the discovery service, then query the peers."""
-        self._config = with_advertise_address(self._config, default_host)
+        self._config = with_advertise_address(self._config, default_route_address)
         if self._config.discovery_srv:
             warnings_logged = len(self._config.warnings)
             self._config = await discover(self._config, self._resolver or system_resolver(self._reactor))
@@ -299,7 +299,7 @@ class EtcdService(MultiService):
             self._close_resources()
             if isinstance(error, MemberError) and is_lock_error(error):
                 return error
-            self._release_reactor()
+            self._release_monotonic_reactor()
             if isinstance(error, OSError):
                 raise MemberError(str(error)) from error
             raise
@@ -334,7 +334,7 @@ class EtcdService(MultiService):
             log_options=lambda directory, busy: log_options(
                 config, files, clock, worker.run, sync, lambda: worker.in_flight > 0 or busy(), directory
             ),
-            replacement=partial(ReplacementStore, config.backend),
+            create_replacement_store=partial(ReplacementStore, config.backend),
             run_in_writer=self._add_thread_pool("writer", 1).run,
             run_in_worker=worker.run,
             randrange=random.SystemRandom().randrange,
@@ -382,7 +382,7 @@ class EtcdService(MultiService):
             "metrics": lambda: ports.metrics,
             "peer": lambda: getattr(transport, "listening_ports", ()),
         }
-        listener_watch = ListenerWatch(clock, listeners, member.failed)
+        listener_watch = ClosedListenerMonitor(clock, listeners, member.failed)
         listener_watch.start()
         self._cleanup_callbacks.append(listener_watch.stop)
         self.on_waiting("quorum")
@@ -430,7 +430,7 @@ class EtcdService(MultiService):
             backend=config.backend,
         )
 
-    async def _listen(self) -> None:
+    async def _listen_for_clients(self) -> None:
         assert self._client_listeners is not None, "the member is open"
         self._client_listeners.listen(self._reserved_sockets)
         await self._client_listeners.listen_on_endpoints(self._extra_client_endpoints)
@@ -459,7 +459,7 @@ class EtcdService(MultiService):
     async def _stop(self) -> None:
         self._log_lifecycle_event("closing etcd server")
         if self._member is not None:
-            self._member.clustering.peers.leave()
+            self._member.clustering.peers.announce_shutdown()
         application_children = super().stopService()
         if (starting := self._startup_deferred) is not None:
             starting.cancel()
@@ -483,7 +483,7 @@ class EtcdService(MultiService):
         self._log_lifecycle_event("closed etcd server")
 
     def _on_stop_finished(self, result: Any) -> Any:
-        self._release_reactor()
+        self._release_monotonic_reactor()
         previous, self._state = self._state, _ServiceState.STOPPED
         waiters, self._stop_waiters = self._stop_waiters, []
         if previous is _ServiceState.RESTARTING:

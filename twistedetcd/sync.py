@@ -43,7 +43,7 @@ H = TypeVar("H", bound=Holder)
 P = ParamSpec("P")
 
 
-def _wait_for_job(job: ReactorJob[T], timeout: float | None = None) -> T:
+def _wait_for_reactor_job(job: ReactorJob[T], timeout: float | None = None) -> T:
     """Block on a call in the reactor's thread, and cancel it if the wait is interrupted or times out."""
     done = threading.Lock()
     done.acquire()
@@ -62,12 +62,12 @@ def _blocking_method(
 ) -> Callable[Concatenate[Client, P], T]:
     """Wrap a method of the Twisted client as a blocking method."""
 
-    def call(self: Client, /, *arguments: P.args, **keywords: P.kwargs) -> T:
+    def call_client_method(self: Client, /, *arguments: P.args, **keywords: P.kwargs) -> T:
         thread, client, _ = self._get_session()
-        return _wait_for_job(ReactorJob(thread, partial(method, client, *arguments, **keywords)))
+        return _wait_for_reactor_job(ReactorJob(thread, partial(method, client, *arguments, **keywords)))
 
-    handles.copy_method_metadata(call, method)
-    return call
+    handles.copy_method_metadata(call_client_method, method)
+    return call_client_method
 
 
 class Stream(handles.BaseStream[T]):
@@ -77,7 +77,7 @@ class Stream(handles.BaseStream[T]):
         """Wait for the next item, or return ``None`` at the end."""
         item = self._pop_item()
         try:
-            while item is None and _wait_for_job(self._wait_for_items_job(), timeout):
+            while item is None and _wait_for_reactor_job(self._make_wait_for_items_job(), timeout):
                 item = self._pop_item()
         finally:
             del self  # a traceback must not keep an abandoned loop alive
@@ -122,10 +122,10 @@ class Mirror(handles.BaseMirror):
 
     def wait_synced(self, timeout: float | None = None) -> None:
         """Wait until the initial keys are loaded."""
-        _wait_for_job(self._wait_synced_job(), timeout)
+        _wait_for_reactor_job(self._make_wait_synced_job(), timeout)
 
     def __iter__(self) -> Stream[Event]:
-        return Stream(self._create_event_feed())
+        return Stream(self._create_event_queue())
 
     def __enter__(self) -> Self:
         self.wait_synced()
@@ -141,12 +141,12 @@ class Lease(handles.BaseLease):
     def revoke(self) -> None:
         """Revoke the lease, which deletes all keys attached to it."""
         if not self.is_over:
-            _wait_for_job(ReactorJob(self._thread, self._lease.revoke))
+            _wait_for_reactor_job(ReactorJob(self._thread, self._lease.revoke))
 
     def wait_ended(self, timeout: float | None = None) -> None:
         """Wait until the lease is revoked or has expired."""
         if not self.is_over:
-            _wait_for_job(ReactorJob(self._thread, lambda: self._lease.ended), timeout)
+            _wait_for_reactor_job(ReactorJob(self._thread, lambda: self._lease.ended), timeout)
 
     def __enter__(self) -> Self:
         return self
@@ -163,21 +163,21 @@ class _LockOrLeadership(handles.BaseHolder[H]):
     @property
     def lease(self) -> Lease:
         """The lease that backs this lock or leadership.  Once it expires, another client may take over."""
-        return Lease(self._thread, self._holder.lease)
+        return Lease(self._thread, self._lock_or_leadership.lease)
 
     def release(self) -> None:
         """Release this lock or leadership.  This never affects a later acquisition."""
-        _wait_for_job(ReactorJob(self._thread, self._holder.release))
+        _wait_for_reactor_job(ReactorJob(self._thread, self._lock_or_leadership.release))
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *exception: object) -> None:
         if kind is None:
-            _wait_for_job(ReactorJob(self._thread, self._verify_and_release))
+            _wait_for_reactor_job(ReactorJob(self._thread, self._verify_held_and_release))
         else:
             with suppress(EtcdError):  # the block's own exception takes precedence
-                _wait_for_job(self._release_with_timeout())
+                _wait_for_reactor_job(self._release_with_timeout())
 
 
 class HeldLock(_LockOrLeadership[lock.HeldLock]):
@@ -189,7 +189,7 @@ class Leadership(_LockOrLeadership[election.Leadership]):
 
     def proclaim(self, value: str | bytes) -> None:
         """Publish a new value to the observers, or raise `ElectionNotLeaderError`."""
-        _wait_for_job(ReactorJob(self._thread, partial(self._holder.proclaim, value)))
+        _wait_for_reactor_job(ReactorJob(self._thread, partial(self._lock_or_leadership.proclaim, value)))
 
     def resign(self) -> None:
         """Let the next candidate become leader."""
@@ -217,11 +217,11 @@ class Lock(handles.BaseLock):
 
     def acquire(self, timeout: float | None = None) -> HeldLock:
         """Wait until the lock is acquired, and return a ``HeldLock`` with its key and fencing token."""
-        return HeldLock(self._get_session().thread, _wait_for_job(self._acquire(), timeout))
+        return HeldLock(self._get_session().thread, _wait_for_reactor_job(self._acquire(), timeout))
 
     def try_acquire(self) -> bool:
         """Acquire the lock only if it has no holder and no waiters, and return whether that succeeded."""
-        return _wait_for_job(self._try_acquire()) is not None
+        return _wait_for_reactor_job(self._try_acquire()) is not None
 
     def release(self) -> None:
         """Release the ``HeldLock`` in this lock's `held` attribute. Does nothing if the lock is not held."""
@@ -241,15 +241,17 @@ class Election(handles.BaseElection):
 
     def campaign(self, value: str | bytes, timeout: float | None = None) -> Leadership:
         """Become a candidate that publishes ``value``, and wait to be elected."""
-        return Leadership(self._get_session().thread, _wait_for_job(self._campaign_job(value), timeout))
+        return Leadership(
+            self._get_session().thread, _wait_for_reactor_job(self._make_campaign_job(value), timeout)
+        )
 
     def leader(self) -> KeyValue | None:
         """Return the current leader's key and value, or ``None`` if there is no leader."""
-        return _wait_for_job(ReactorJob(self._get_session().thread, self._get_election().leader))
+        return _wait_for_reactor_job(ReactorJob(self._get_session().thread, self._get_election().leader))
 
     def observe(self) -> Stream[KeyValue]:
         """Yield the current leader's key and value, and again whenever either changes."""
-        return Stream(self._create_leader_feed())
+        return Stream(self._create_leader_queue())
 
 
 class Transaction(handles.BaseTransaction):
@@ -257,7 +259,7 @@ class Transaction(handles.BaseTransaction):
 
     def get(self, key: str | bytes) -> bytes | None:
         """Return the value of a key, or ``None`` if the key does not exist."""
-        return _wait_for_job(ReactorJob(self._thread, partial(self._transaction.get, key)))
+        return _wait_for_reactor_job(ReactorJob(self._thread, partial(self._transaction.get, key)))
 
 
 class Client(handles.BaseClient):
@@ -318,9 +320,9 @@ class Client(handles.BaseClient):
         while True:
             with transaction._suppress_if_compacted():
                 result = function(Transaction(thread, transaction))
-                if _wait_for_job(ReactorJob(thread, transaction._commit)):
+                if _wait_for_reactor_job(ReactorJob(thread, transaction._commit)):
                     return result
-            transaction = _wait_for_job(ReactorJob(thread, transaction._restart_after_backoff))
+            transaction = _wait_for_reactor_job(ReactorJob(thread, transaction._restart_after_backoff))
 
     def watch(
         self, key: str | bytes, end: str | bytes | None = None, revision: int = 0, prev_kv: bool = False
@@ -331,7 +333,7 @@ class Client(handles.BaseClient):
         Without a revision, the watch starts when a member accepts it, which this call waits for.
         """
         watch = Watch(self._get_session(), key, end, revision, prev_kv)
-        _wait_for_job(watch._wait_created_job())
+        _wait_for_reactor_job(watch._make_wait_created_job())
         return watch
 
     def mirror(self, key: str | bytes, end: str | bytes | None = None) -> Mirror:
@@ -342,7 +344,7 @@ class Client(handles.BaseClient):
         """Grant a lease and keep it alive in the background."""
         thread, client, _ = self._get_session()
         granting = ReactorJob(thread, partial(client.lease, ttl_seconds), lambda lease: lease.give_up())
-        return Lease(thread, _wait_for_job(granting))
+        return Lease(thread, _wait_for_reactor_job(granting))
 
     def lock(self, name: str | bytes, ttl_seconds: int = DEFAULT_TTL_SECONDS) -> Lock:
         """Return a distributed `Lock`, not yet acquired, that is backed by a lease of ``ttl_seconds``."""
@@ -359,7 +361,7 @@ class Client(handles.BaseClient):
             thread.stop(client.close)
             thread.join()
         elif not client.channel.closed:
-            _wait_for_job(ReactorJob(thread, client.close))
+            _wait_for_reactor_job(ReactorJob(thread, client.close))
 
     def __enter__(self) -> Self:
         return self
@@ -407,7 +409,7 @@ def serve(config: Config | None = None, **options: Unpack[Options]) -> Generator
     """
     member = EmbeddedMember(config, options)
     try:
-        yield Member(Client(_wait_for_job(member.start())), member.urls)
+        yield Member(Client(_wait_for_reactor_job(member.start())), member.urls)
     finally:
         if not member.thread.is_in_forked_child:
             member.stop()

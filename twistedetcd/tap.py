@@ -35,14 +35,14 @@ from twisted.python.usage import Options as TwistedOptions
 from twistedetcd.cli import aliases, system
 from twistedetcd.cli import tcp_proxy as gateway
 from twistedetcd.cli.daemon import StartupStatus
-from twistedetcd.cli.logs import BufferedObserver, BufferedOutput, observer
+from twistedetcd.cli.logs import BufferedObserver, BufferedOutput, make_log_observer
 from twistedetcd.cli.notify import SystemdNotifier
 from twistedetcd.cli.tcp_proxy import GatewayConfig, GatewayService, parse_gateway_flags
 from twistedetcd.cli.watchdog import ReactorWatchdog
 from twistedetcd.config import Config, EarlyExit, parse
 from twistedetcd.errors import ConfigError, MemberError, MemberRemovedError, UsageError
 from twistedetcd.protocols import yielding
-from twistedetcd.server.stalls import stall_seconds
+from twistedetcd.server.stalls import stall_threshold_seconds
 from twistedetcd.service import EtcdService
 from twistedetcd.sockets.listening import check_addresses_available
 from twistedetcd.sockets.resolver import run_in_daemon_thread
@@ -145,20 +145,20 @@ class StandaloneProcess(MultiService):
 
     def __init__(self, own_log: bool, twistd: Any = None) -> None:
         super().__init__()
-        self._uses_own_log = own_log
+        self._uses_etcd_log_format = own_log
         self._twistd_options = twistd
         self._startup_status = StartupStatus(twistd or {})
         self._log_buffers: list[LogBuffer[Any]] = []
         self._log_observer: ILogObserver | None = None
         self._is_ready = False
         self._stop_reason = "stopped during startup"
-        self._notifier = SystemdNotifier(os.environ, os.getpid())  # before twistd's fork
+        self._systemd_notifier = SystemdNotifier(os.environ, os.getpid())  # before twistd's fork
 
     def log_observer(self) -> ILogObserver:
         """Return an observer with etcd's default log format, level and output."""
-        return observer(self._add_buffered_output("stderr", sys.stderr), "info", "json")
+        return make_log_observer(self._add_buffered_log_output("stderr", sys.stderr), "info", "json")
 
-    def _add_buffered_output(self, name: str, out: Any) -> BufferedOutput:
+    def _add_buffered_log_output(self, name: str, out: Any) -> BufferedOutput:
         output = BufferedOutput(name, out)
         self._log_buffers.append(output.buffer)
         return output
@@ -177,7 +177,7 @@ class StandaloneProcess(MultiService):
 
     def setServiceParent(self, parent: Any) -> None:
         super().setServiceParent(parent)
-        if self._uses_own_log and isinstance(parent, Componentized):
+        if self._uses_etcd_log_format and isinstance(parent, Componentized):
             self._log_observer = self.log_observer()
             parent.setComponent(ILogObserver, self._log_observer)
 
@@ -185,7 +185,7 @@ class StandaloneProcess(MultiService):
         from twisted.internet import reactor
 
         self._start_log_buffers()
-        yielding.standalone = True
+        yielding.is_standalone_process = True
         tune_allocator()
         use_monotonic_clock()
         tune_pypy_jit()
@@ -194,7 +194,7 @@ class StandaloneProcess(MultiService):
         ignore_signals()
         system.raise_file_limit()
         clock: Any = reactor
-        self._notifier.start(clock)
+        self._systemd_notifier.start(clock)
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # a start that is interrupted has no traceback
         try:
             super().startService()
@@ -205,23 +205,23 @@ class StandaloneProcess(MultiService):
             # The reactor replaces only this handler, and a script's background jobs start with SIG_IGN.
             signal.signal(signal.SIGINT, signal.default_int_handler)
         if not self._is_ready:
-            self._startup_status.take_over_reporting()
+            self._startup_status.take_over_status_pipe()
 
     def stopService(self) -> Deferred[Any]:
-        self._notifier.notify("STOPPING=1")
+        self._systemd_notifier.notify("STOPPING=1")
         _log_shutdown_signal()
         # MultiService.stopService would leave failures unhandled until they are garbage collected.
         Service.stopService(self)
         stopping = [maybeDeferred(service.stopService) for service in reversed(list(self))]
         stopped = DeferredList([deferred.addErrback(self.handle_stop_failure) for deferred in stopping])
         stopped.addCallback(lambda _: self._startup_status.fail(self._stop_reason))
-        stopped.addCallback(lambda _: self._notifier.stop())
+        stopped.addCallback(lambda _: self._systemd_notifier.stop())
         # No exit handler runs when twistd ends the process with the signal that stopped it.
         return stopped.addCallback(lambda _: flush_logs_before_exit())
 
     def mark_ready(self) -> None:
         """Report readiness and, on CPython, exempt the long-lived startup objects from garbage collection."""
-        self._notifier.notify("READY=1")
+        self._systemd_notifier.notify("READY=1")
         self._is_ready = True
         self._startup_status.succeed()
         gc.collect()
@@ -257,7 +257,7 @@ class MemberProcess(StandaloneProcess):
     def log_observer(self) -> ILogObserver:
         """Return an observer for the configured log format, level and outputs."""
         return _open_log_observer(
-            self._config, _twistd_log_path(self._twistd_options), self._add_buffered_output
+            self._config, _twistd_log_path(self._twistd_options), self._add_buffered_log_output
         )
 
     def _on_fatal_error(self, failure: Failure) -> None:
@@ -306,11 +306,11 @@ class MemberProcess(StandaloneProcess):
             # twistd's own report spends a third of its 100 bytes on the class name.  Ours waits for the
             # exit, when the PID file is gone.
             if self._twistd_options:
-                self._startup_status.take_over_reporting()
+                self._startup_status.take_over_status_pipe()
                 atexit.register(self._startup_status.fail, str(error))
             raise CannotStartError(str(error), 0 if isinstance(error, MemberRemovedError) else 1) from None
         # Twice the limit for a stall, because this also ends the calls that would only have been late.
-        limit_seconds = 2 * stall_seconds(self._config.election_timeout_ms / 1000)
+        limit_seconds = 2 * stall_threshold_seconds(self._config.election_timeout_ms / 1000)
         ReactorWatchdog(reactor, limit_seconds).setServiceParent(self)
 
     def handle_stop_failure(self, failure: Failure) -> None:
@@ -378,7 +378,8 @@ def _open_log_observer(
             sys.stderr.write(f"--log-outputs: cannot open {name}: {error.strerror}\n")
             raise SystemExit(1) from None
     observers = [
-        observer(buffered(name, out), config.log_level, config.log_format) for out, name in outputs.items()
+        make_log_observer(buffered(name, out), config.log_level, config.log_format)
+        for out, name in outputs.items()
     ]
     return observers[0] if len(observers) == 1 else LogPublisher(*observers)
 

@@ -28,20 +28,20 @@ from twistedetcd.raft.types import (
 from twistedetcd.util.varint import (
     LOW_14_BITS,
     SMALL_VARINTS,
-    TWO_BYTE_LIMIT,
     TWO_BYTE_PREFIXES,
+    TWO_BYTE_VARINT_LIMIT,
     UINT64_BITS,
     varint,
 )
 
-M = TypeVar("M", bound=protobuf.Message)
+ProtobufMessageT = TypeVar("ProtobufMessageT", bound=protobuf.Message)
 
 _WIRE_TYPE_VARINT, _WIRE_TYPE_DELIMITED = 0, 2
 _ENTRY_TAG = 7 << 3 | _WIRE_TYPE_DELIMITED
 _CONTEXT_TAG = 12 << 3 | _WIRE_TYPE_DELIMITED
 _FIELD_NUMBER_BY_TAG = {number << 3: number for number in (1, 2, 3, 4, 5, 6, 8, 10, 11, 13)}
 """The field numbers of a Raft message's varint fields, by their one-byte tags."""
-_MESSAGE_TYPES = tuple(MessageType)
+_MESSAGE_TYPE_BY_NUMBER = tuple(MessageType)
 _MESSAGE_PREFIX_PATTERN = re.compile(
     b"".join(tag + rb"[\x80-\xff]{0,9}[\0-\x7f]" for tag in (b"\x08", rb"\x10", rb"\x18", rb"\x20", rb"\x28"))
 )
@@ -76,7 +76,7 @@ def encode_entries(entries: Sequence[Entry]) -> list[bytes]:
         number = parts[index & LOW_14_BITS] if high else varints[index]
         if data:
             size = len(data)
-            length = varints[size] if size < TWO_BYTE_LIMIT else varint(size)
+            length = varints[size] if size < TWO_BYTE_VARINT_LIMIT else varint(size)
             append(join((head, number, high_bits, b"\x22", length, data)))
         else:
             append(head + number + high_bits)
@@ -117,8 +117,8 @@ class SequentialEntryDecoder:
     """
 
     def __init__(self) -> None:
-        self._index = self._term = 0
-        self._entry_prefix = self._index_high_bits = b""
+        self._previous_index = self._previous_term = 0
+        self._expected_entry_prefix = self._index_varint_suffix = b""
 
     def decode(self, data: bytes) -> tuple[Entry, bool]:
         """
@@ -130,20 +130,20 @@ class SequentialEntryDecoder:
         Raises:
             ValueError: The bytes are not a valid entry.
         """
-        index = self._index + 1
+        index = self._previous_index + 1
         low = index & LOW_14_BITS
-        if low and self._index_high_bits:
-            expected_prefix = self._entry_prefix + TWO_BYTE_PREFIXES[low] + self._index_high_bits
+        if low and self._index_varint_suffix:
+            expected_prefix = self._expected_entry_prefix + TWO_BYTE_PREFIXES[low] + self._index_varint_suffix
             if data.startswith(expected_prefix):
                 size, start = _read_size_varint(data, len(expected_prefix))
                 if start + size == len(data):
-                    self._index = index
-                    return tuple.__new__(Entry, (self._term, index, data[start:], 0)), True
+                    self._previous_index = index
+                    return tuple.__new__(Entry, (self._previous_term, index, data[start:], 0)), True
         entry = decode_entry(data)
-        self._term, self._index, _, kind = entry
-        self._entry_prefix = b"\x08\x00\x10" + varint(self._term) + b"\x18"
-        high = self._index >> 14
-        self._index_high_bits = b"" if kind or not high else varint(high) + b"\x22"
+        self._previous_term, self._previous_index, _, kind = entry
+        self._expected_entry_prefix = b"\x08\x00\x10" + varint(self._previous_term) + b"\x18"
+        high = self._previous_index >> 14
+        self._index_varint_suffix = b"" if kind or not high else varint(high) + b"\x22"
         return entry, False
 
 
@@ -181,7 +181,7 @@ def _decode_entries(data: bytes, position: int, entries: list[Entry]) -> int:
             break  # the last one: no next entry to prepare for
         term, index, _, kind = entry
         head = b"\x08" + varint(kind) + b"\x10" + varint(term) + b"\x18"
-        high_bits = varint(index >> 14) + b"\x22" if index >= TWO_BYTE_LIMIT else b""
+        high_bits = varint(index >> 14) + b"\x22" if index >= TWO_BYTE_VARINT_LIMIT else b""
     return position
 
 
@@ -243,9 +243,9 @@ def _snapshot_from_protobuf(snapshot: raft_pb2.Snapshot) -> Snapshot:
     )
 
 
-_DEFAULT_TRAILER = (None, False, 0, b"", 0)
+_DEFAULT_TRAILING_FIELDS = (None, False, 0, b"", 0)
 """The default values of a message's fields from ``snapshot`` through ``vote``."""
-_DEFAULT_TRAILER_BYTES = b"\x50\x00\x58\x00\x68\x00"
+_ENCODED_DEFAULT_TRAILING_FIELDS = b"\x50\x00\x58\x00\x68\x00"
 """The encoding of a Raft message's trailing fields when all have default values, as most do."""
 
 
@@ -259,7 +259,7 @@ def _encode_message_prefix(kind: int, to: int, sender: int, term: int, log_term:
 @lru_cache(256)
 def _decode_message_prefix(head: bytes) -> tuple[int, ...]:
     """Decode a Raft message's type, recipient, sender, term and log term."""
-    return _parse_message(head)[:5]
+    return _decode_message_with_protobuf(head)[:5]
 
 
 def encode_entry_fields(entries: Sequence[Entry]) -> list[bytes]:
@@ -290,8 +290,8 @@ def encode_message(message: Message, entry_fields: Sequence[bytes] | None = None
     if message.entries:
         parts += encode_entry_fields(message.entries) if entry_fields is None else entry_fields
     parts.append(b"\x40" + varint(message.commit))
-    if message[8:13] == _DEFAULT_TRAILER:
-        parts.append(_DEFAULT_TRAILER_BYTES)
+    if message[8:13] == _DEFAULT_TRAILING_FIELDS:
+        parts.append(_ENCODED_DEFAULT_TRAILING_FIELDS)
         return b"".join(parts)
     if message.snapshot is not None:
         parts.append(_encode_delimited_field(b"\x4a", encode_snapshot(message.snapshot)))
@@ -329,8 +329,8 @@ def decode_message(data: bytes) -> Message:
             values[number] = value
             if (
                 number == 8
-                and end - position == len(_DEFAULT_TRAILER_BYTES)
-                and data.endswith(_DEFAULT_TRAILER_BYTES)
+                and end - position == len(_ENCODED_DEFAULT_TRAILING_FIELDS)
+                and data.endswith(_ENCODED_DEFAULT_TRAILING_FIELDS)
             ):
                 values[10] = values[11] = values[13] = 0  # also if these fields came before
                 position = end
@@ -343,11 +343,11 @@ def decode_message(data: bytes) -> Message:
         else:
             break
     if position != end:
-        return _parse_message(data)
+        return _decode_message_with_protobuf(data)
     _, kind, to, sender, term, log_term, index, _, commit, _, reject, reject_hint, _, vote = values
     # Keyword arguments would take twice as long.
     return Message(
-        _MESSAGE_TYPES[kind] if kind < len(_MESSAGE_TYPES) else MessageType(kind),
+        _MESSAGE_TYPE_BY_NUMBER[kind] if kind < len(_MESSAGE_TYPE_BY_NUMBER) else MessageType(kind),
         to,
         sender,
         term,
@@ -363,7 +363,7 @@ def decode_message(data: bytes) -> Message:
     )
 
 
-def _parse_message(data: bytes) -> Message:
+def _decode_message_with_protobuf(data: bytes) -> Message:
     message = _parse_protobuf(raft_pb2.Message, data, "message")
     return Message(
         MessageType(message.type),
@@ -487,7 +487,7 @@ def _read_varint(data: bytes, position: int, type_name: str) -> tuple[int, int]:
     return number, position
 
 
-def _parse_protobuf(message_class: type[M], data: bytes, type_name: str) -> M:
+def _parse_protobuf(message_class: type[ProtobufMessageT], data: bytes, type_name: str) -> ProtobufMessageT:
     try:
         message = message_class.FromString(data)
     except protobuf.DecodeError as error:

@@ -8,7 +8,7 @@ from tests.api.calls import APICase
 from tests.server.harness import Client, HeldWAL, MemberHarness
 from twistedetcd.apply import request as kinds
 from twistedetcd.auth.store import Caller
-from twistedetcd.cluster.roster import Roster
+from twistedetcd.cluster.roster import MemberRegistry
 from twistedetcd.errors import Code
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.pb.kv_pb2 import KeyValue
@@ -84,11 +84,11 @@ class CanonicalRequestTests(APICase):
                 descriptor = InternalRaftRequest.DESCRIPTOR.fields_by_name[kind].message_type
                 request = random_message(random, GetMessageClass(descriptor))
                 checked = validate_forwarded_proposal(
-                    entry(kind, noncanonical_encoding(random, request)), Roster()
+                    entry(kind, noncanonical_encoding(random, request)), MemberRegistry()
                 )
                 self.assertEqual(entry(kind, request.SerializeToString()), checked)
             for raw in (TRUNCATED, PADDED):
-                self.assertIsNone(validate_forwarded_proposal(entry(kinds.PUT, raw), Roster()))
+                self.assertIsNone(validate_forwarded_proposal(entry(kinds.PUT, raw), MemberRegistry()))
 
     def test_non_canonical_entries_of_earlier_releases_replay_with_their_original_result(self):
         groups = b"\n\x01k\x12\x01v" + b"\x7b" * 99 + b"\x7c" * 99
@@ -113,7 +113,7 @@ class CanonicalRequestTests(APICase):
         failing.reply = failing.fail = broken
         self.patch(request_latency, "short_request_summary", broken)
         self.patch(request_latency.ApplyLatency, "_histogram_for_kind", broken)
-        self.member.slow_log.threshold_seconds = -1
+        self.member.slow_request_log.threshold_seconds = -1
         self.running.put(b"a", client=failing)
         self.running.propose(kinds.PUT, pb.PutRequest(key=b"b", lease=5), failing)
         last = self.running.put(b"c")

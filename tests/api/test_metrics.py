@@ -142,7 +142,9 @@ class MetricsTests(SynchronousTestCase):
         counters = CallCounters(label)
         path = (b":path", b"/etcdserverpb.KV/Put")
         for version in (b"3.5", b"3.5", b'\xff"\n'):
-            calls = counters.calls(Request(None, None, b"", (path, (b"client-api-version", version)), None))
+            calls = counters.counts_for_request(
+                Request(None, None, b"", (path, (b"client-api-version", version)), None)
+            )
             calls.started += 1
         calls.refused[Code.NOT_FOUND] += 1
         found = samples(Metrics(self.running.member, counters).text())

@@ -7,8 +7,8 @@ import bcrypt
 from tests.api.calls import APICase
 from tests.server.harness import MEMBER
 from twistedetcd.apply import request as kinds
-from twistedetcd.apply.etcd_entries import NO_EFFECT_KINDS
-from twistedetcd.cluster.roster import Roster
+from twistedetcd.apply.etcd_entries import NO_OP_REQUEST_KINDS
+from twistedetcd.cluster.roster import MemberRegistry
 from twistedetcd.errors import NameTooLongError
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.pb.etcdserver_pb2 import Request
@@ -41,7 +41,7 @@ class EtcdEntryTests(APICase):
 
     def assert_applied(self, data):
         """Check that a leader appends the bytes unchanged and applies them."""
-        self.assertEqual(Entry(0, 0, data), validate_forwarded_proposal(Entry(0, 0, data), Roster()))
+        self.assertEqual(Entry(0, 0, data), validate_forwarded_proposal(Entry(0, 0, data), MemberRegistry()))
         index = self.member.applied_index
         self.assertEqual(("", index + 1), (self.commit(data), self.member.applied_index))
 
@@ -52,7 +52,7 @@ class EtcdEntryTests(APICase):
 
     def test_read_requests_and_v2_key_requests_in_the_raft_log_change_nothing(self):
         """This holds even for a name that is not valid UTF-8."""
-        for kind in NO_EFFECT_KINDS:
+        for kind in NO_OP_REQUEST_KINDS:
             self.assert_applied(etcd_entry(**{kind: {}}))
         self.assert_applied(etcd_entry(auth_user_get={"name": "??"}).replace(b"??", b"\xff\xff"))
         for method in ("PUT", "POST", "DELETE", "QGET", "SYNC"):
@@ -125,7 +125,7 @@ class EtcdEntryTests(APICase):
             (b"\x32" + varint(len(nested(60))) + nested(60) + etcd_entry(), "nested at most"),
         ):
             self.setUp()
-            self.assertIsNone(validate_forwarded_proposal(Entry(0, 0, data), Roster()))
+            self.assertIsNone(validate_forwarded_proposal(Entry(0, 0, data), MemberRegistry()))
             self.assertIn(expected, self.commit(data))
 
     def test_overlong_role_name_in_a_raft_entry_of_release_0_1_0_creates_no_role(self):

@@ -4,7 +4,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.apply.etcd_hazards import puts_deleted_key
 from twistedetcd.apply.txn import unpack_txn
-from twistedetcd.auth.permissions import is_ambiguous_grant
+from twistedetcd.auth.permissions import grant_may_diverge_from_etcd
 from twistedetcd.pb.auth_pb2 import Permission
 from twistedetcd.pb.rpc_pb2 import TxnRequest
 
@@ -52,4 +52,4 @@ class HazardTests(SynchronousTestCase):
             (False, [same_start_key, *distinct], distinct[19]),
             (True, [same_start_key, *distinct], same_start_key),
         ):
-            self.assertEqual(expected, is_ambiguous_grant(permissions, granted))
+            self.assertEqual(expected, grant_may_diverge_from_etcd(permissions, granted))

@@ -16,7 +16,7 @@ from twistedetcd.errors import (
     LeaseNotFoundError,
     LeaseTTLTooLargeError,
 )
-from twistedetcd.mvcc.revision import parse
+from twistedetcd.mvcc.revision import parse_record_key
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import LeaseRevokeRequest, PutRequest, TxnRequest
 from twistedetcd.schema import LEASE
@@ -84,9 +84,9 @@ class RevokeTests(LeaseCase):
         self.assertEqual(before + 1, response.header.revision)
         self.assertEqual({b"other"}, self.live_keys())
         changes = [
-            (parse(record_key)[:2], KeyValue.FromString(record).key)
+            (parse_record_key(record_key)[:2], KeyValue.FromString(record).key)
             for record_key, record in sorted(self.member.stack.stored().items())
-            if parse(record_key)[0] == before + 1
+            if parse_record_key(record_key)[0] == before + 1
         ]
         expected = [((before + 1, sub), key) for sub, key in enumerate([b"\0", b"a", b"b", b"c"])]
         self.assertEqual(expected, changes)

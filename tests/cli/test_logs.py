@@ -24,7 +24,7 @@ from twisted.python.failure import Failure
 from twisted.python.log import textFromEventDict
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.cli.logs import as_json_line, observer
+from twistedetcd.cli.logs import as_json_line, make_log_observer
 from twistedetcd.interfaces import IBackendFactory
 from twistedetcd.util.log_events import log_event, seconds
 
@@ -37,7 +37,7 @@ class LogLineTests(SynchronousTestCase):
 
     def logger(self, level: str = "info", log_format: str = "json") -> Logger:
         """A logger whose events go through the observer only."""
-        return Logger("room.module", observer=LogPublisher(observer(self.out, level, log_format)))
+        return Logger("room.module", observer=LogPublisher(make_log_observer(self.out, level, log_format)))
 
     def lines(self) -> list[dict[str, Any]]:
         """Return the written lines, parsed as JSON."""
@@ -68,7 +68,7 @@ class LogLineTests(SynchronousTestCase):
         self.patch(sys, "path", [directory, *sys.path])
         plugins = import_module("plugins_of_others")
         self.addCleanup(sys.modules.pop, "plugins_of_others")
-        observe = observer(self.out, "info", "json")
+        observe = make_log_observer(self.out, "info", "json")
         with capturedLogs() as events:
             for _ in range(3):
                 self.assertEqual([], list(getPlugins(IBackendFactory, plugins)))
@@ -141,7 +141,7 @@ class LogLineTests(SynchronousTestCase):
         messages = {}
         for level in ("debug", "info", "error"):
             self.out = io.StringIO()
-            publisher = LogPublisher(observer(self.out, level, "json"))
+            publisher = LogPublisher(make_log_observer(self.out, level, "json"))
             for namespace in ("twisted.scripts.x", "twisted.web.client._HTTP11ClientFactory"):
                 log = Logger(namespace, observer=publisher)
                 log.info("twistd {version} starting up", version="26")
@@ -156,7 +156,7 @@ class LogLineTests(SynchronousTestCase):
         texts = ("Site (TLS) starting on 2379", "(TCP Port 2379 Closed)", "a plugin is starting")
         for level, expected in (("info", 1), ("debug", 3)):
             self.out = io.StringIO()
-            publisher = LogPublisher(observer(self.out, level, "json"))
+            publisher = LogPublisher(make_log_observer(self.out, level, "json"))
             for text in texts:
                 publishToNewObserver(
                     publisher, {"message": (text,), "time": 0.0, "isError": 0}, textFromEventDict
@@ -185,7 +185,7 @@ class LogLineTests(SynchronousTestCase):
 
     def test_fields_added_by_legacy_observers_are_omitted(self) -> None:
         legacy_first = LogPublisher(
-            LegacyLogObserverWrapper(lambda event: None), observer(self.out, "info", "json")
+            LegacyLogObserverWrapper(lambda event: None), make_log_observer(self.out, "info", "json")
         )
         Logger("room", observer=legacy_first).info("it {what}", what="starts")
         [line] = self.lines()

@@ -29,7 +29,7 @@ from twistedetcd.protocols.http2.framing import (
     PREFACE,
     PUSH_PROMISE,
     RST_STREAM,
-    STREAM_WINDOW,
+    STREAM_RECEIVE_WINDOW,
     WINDOW_UPDATE,
     frame,
 )
@@ -188,7 +188,7 @@ class StreamTests(ConnectionCase):
 
     def test_paused_stream_withholds_window_updates_until_it_resumes(self) -> None:
         body = message(WatchResponse(cancel_reason="x" * 10_000).SerializeToString())
-        count = STREAM_WINDOW // len(body)
+        count = STREAM_RECEIVE_WINDOW // len(body)
         self.watch.pause()
         self.sent()
         self.connection.dataReceived(headers(1, RESPONSE_HEADERS) + data(1, body, end=False) * count)

@@ -207,10 +207,10 @@ class ClusterTests(InspectionCase):
                 missed = self.put_slowly("missed")
                 cluster.heal()
                 seen = self.put_slowly("seen")
-                times = cluster._machines[victim].life.assembly.member.revision_times
+                times = cluster._machines[victim].process.assembly.member.revision_times
                 self.assertEqual((0, True), (times.write_time_ms(missed), times.write_time_ms(seen) > 0))
                 self.assertEqual(0, times.revision_at(times.now_ms() - 28_000))
-                self.assertTrue(other.life.assembly.member.revision_times.write_time_ms(missed))
+                self.assertTrue(other.process.assembly.member.revision_times.write_time_ms(missed))
 
     def test_top_requires_root_and_reports_load_per_user_and_unreachable_members(self):
         ann = self.restricted(ALL_KEYS)

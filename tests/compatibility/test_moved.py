@@ -8,7 +8,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd._moved import MODULES, NAMES
+from twistedetcd._moved import MOVED_MODULES, RENAMES_BY_MODULE
 
 
 class MovedTests(SynchronousTestCase):
@@ -20,11 +20,11 @@ class MovedTests(SynchronousTestCase):
 
     def test_old_module_and_attribute_names_resolve_to_the_same_objects_as_the_new_ones(self):
         """The target keeps its own name."""
-        for old, new in {**MODULES, "ctl.keys": "cli.ctl.keys"}.items():
+        for old, new in {**MOVED_MODULES, "ctl.keys": "cli.ctl.keys"}.items():
             module = import_module(f"twistedetcd.{old}")
             self.assertIs(import_module(f"twistedetcd.{new}"), module)
             self.assertEqual(f"twistedetcd.{new}", module.__spec__.name)
-        for name, renamed in NAMES.items():
+        for name, renamed in RENAMES_BY_MODULE.items():
             module = import_module(f"twistedetcd.{name}")
             for old, new in renamed.items():
                 self.assertIs(getattr(module, new), getattr(module, old))

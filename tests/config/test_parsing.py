@@ -452,7 +452,7 @@ class EtcdFlagCompatibilityTests(ConfigErrorCase):
     def test_unsupported_flag_is_accepted_with_its_default_value(self) -> None:
         for flag in FLAGS.values():
             if not (flag.help or flag.ignored or flag.replaced_by):
-                for text in {flag.default, flag.value_if_zero or flag.default}:
+                for text in {flag.default, flag.fallback_if_zero or flag.default}:
                     self.assertEqual(parsed(), parsed(f"--{flag.name}={text}"), flag.name)
 
     def test_retention_is_parsed_as_hours_duration_or_revisions_by_mode(self) -> None:

@@ -158,7 +158,7 @@ class PowerCut:
         self.has_happened = False
         self._operations_left = operations_left
         self._only_syncs = only_syncs
-        files.before.append(self._refuse)
+        files.before_operation_hooks.append(self._refuse)
 
     def _refuse(self, operation: str, path: str) -> None:
         if operation in ("read", "open"):
@@ -211,11 +211,11 @@ class CrashScenario:
 
     def interrupt(self, crashes: bool, keep_probability: float | None = None) -> None:
         """Crash the machine, keeping unsynced data with the given probability, or only kill the process."""
-        self.files.before.clear()
+        self.files.before_operation_hooks.clear()
         if crashes:
             self.files = self.files.crashed(keep_probability)
         else:
-            self.files.killed()
+            self.files.release_all_locks()
 
     def restart_and_check(self) -> None:
         """Start the member and check that it has every acknowledged put."""

@@ -22,7 +22,7 @@ from twistedetcd.raft.types import (
     Role,
     Snapshot,
 )
-from twistedetcd.startup.disk import MemberDisk, must_join
+from twistedetcd.startup.disk import MemberDisk, must_join_cluster
 from twistedetcd.startup.initial_cluster import JoinInfo, initial_cluster_of
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.wal.log import SegmentedWAL
@@ -182,10 +182,10 @@ class JoinTests(BootstrapCase):
 
     def test_only_a_new_member_of_an_existing_cluster_needs_a_member_list(self) -> None:
         existing = config("--initial-cluster-state=existing")
-        self.assertEqual([True, False], [must_join(one, self.files) for one in (existing, config())])
+        self.assertEqual([True, False], [must_join_cluster(one, self.files) for one in (existing, config())])
         self.assertIn("no member list was fetched", self.startup_error("--initial-cluster-state=existing"))
         self.start_member("--initial-cluster-state=existing", joined=self.join_info).close()
-        self.assertFalse(must_join(existing, self.files))
+        self.assertFalse(must_join_cluster(existing, self.files))
 
     def test_joining_member_adopts_assigned_ids_and_starts_with_empty_membership(self) -> None:
         node = self.start_member(

@@ -13,8 +13,8 @@ from tests.startup.test_etcd_conversion import ENTRIES, RECORD, STATE, Conversio
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.backup.targets import DirectoryTarget
 from twistedetcd.cli.utl.convert import convert_backend, defragment, export_snapshot
-from twistedetcd.cli.utl.members import open_member, raise_if_failed
-from twistedetcd.cli.utl.restore import check_digest
+from twistedetcd.cli.utl.members import open_member_data_dir, raise_if_failed
+from twistedetcd.cli.utl.restore import verify_sha256_trailer
 from twistedetcd.config import plugins
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import STAGING_DIRECTORY, STAGING_MARKER
@@ -60,7 +60,7 @@ class PowerLossCase(ConversionCase):
 class StartupTests(PowerLossCase):
     def check_first_start(self, backend, *flags):
         shutil.rmtree(self.data)
-        start = partial(open_member, backend, [f"--data-dir={self.data}", *flags])
+        start = partial(open_member_data_dir, backend, [f"--data-dir={self.data}", *flags])
 
         def first_start():
             with start() as disk:
@@ -141,7 +141,7 @@ class DefragmentationTests(PowerLossCase):
                 new.write({META: {b"later": b"1"}})
 
         def after_restart(is_finished):
-            with open_member(backend, [f"--data-dir={self.data}"]) as disk:
+            with open_member_data_dir(backend, [f"--data-dir={self.data}"]) as disk:
                 self.assertEqual(RECORD, disk.pending.get(KEY, record_key(2, 0)))
                 if is_finished:
                     self.assertEqual(b"1", disk.pending.get(META, b"later"))
@@ -180,7 +180,7 @@ class NewMemberTests(PowerLossCase):
         def after_restart(is_finished):
             if not is_finished and not (new / "member").exists():
                 if (new / STAGING_DIRECTORY).exists():
-                    error = self.assertRaises(MemberError, open_member("lmdb", flags).__enter__)
+                    error = self.assertRaises(MemberError, open_member_data_dir("lmdb", flags).__enter__)
                     self.assertIn("has not finished", str(error))
                 # What is inside the staging directory makes no difference to the next attempt.
                 names = {path for path in self.root.rglob("*") if new / STAGING_DIRECTORY not in path.parents}
@@ -188,7 +188,7 @@ class NewMemberTests(PowerLossCase):
                     return
                 repeated.append(names)
                 run()
-            with open_member("lmdb", flags) as disk:
+            with open_member_data_dir("lmdb", flags) as disk:
                 self.assertEqual(RECORD, disk.pending.get(KEY, record_key(2, 0)))
                 check_member(disk)
 
@@ -241,6 +241,6 @@ class BackupTests(PowerLossCase):
 
         def after_restart(is_finished):
             if is_finished or path.exists():
-                check_digest(str(path))
+                verify_sha256_trailer(str(path))
 
         self.check(partial(export_snapshot, str(self.data), str(path), ignore), after_restart)

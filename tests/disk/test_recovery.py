@@ -86,7 +86,7 @@ class DiskCase(SynchronousTestCase):
             if what == operation and path.endswith(suffix):
                 raise OSError(code, os.strerror(code), path)
 
-        self.files.before.append(refuse)
+        self.files.before_operation_hooks.append(refuse)
 
     def snapshots(self) -> list[str]:
         """The names of the snapshot files, the newest first."""
@@ -200,11 +200,11 @@ class RestartTests(DiskCase):
     def test_restart_syncs_directories_that_a_killed_process_left_unsynced(self) -> None:
         for step in range(12):
             self.setUp()
-            self.files.refuse_after(step)
+            self.files.fail_writes_after(step)
             with self.assertRaises(OSError):
                 DiskMember(self.files)
-            self.files.before.clear()
-            self.files.killed()
+            self.files.before_operation_hooks.clear()
+            self.files.release_all_locks()
             self.put(self.start())
             self.crash()
             self.start()
@@ -216,7 +216,7 @@ class RestartTests(DiskCase):
             if (what, path) == ("sync_directory", os.path.dirname(DATA)):
                 raise PermissionError(errno.EACCES, "Permission denied", path)
 
-        self.files.before.append(refuse)
+        self.files.before_operation_hooks.append(refuse)
         self.put(self.start())
 
     def test_creating_a_data_directory_in_an_unreadable_parent_fails(self) -> None:
@@ -226,7 +226,7 @@ class RestartTests(DiskCase):
             if (what, path) == ("sync_directory", os.path.dirname(DATA)):
                 raise PermissionError(errno.EACCES, "Permission denied", path)
 
-        self.files.before.append(refuse)
+        self.files.before_operation_hooks.append(refuse)
         with self.assertRaises(PermissionError):
             DiskMember(self.files)
 
@@ -237,8 +237,8 @@ class RestartTests(DiskCase):
         self.fail_operation("sync", "journal", errno.EIO)
         member.clock.advance(0.1)
         self.assertEqual(1, len(member.stop_failures))
-        self.files.before.clear()
-        self.files.killed()
+        self.files.before_operation_hooks.clear()
+        self.files.release_all_locks()
         applied = DiskMember(self.files, life=5).disk.consistent_index.index
         self.assertGreater(applied, 60)
         self.crash()
@@ -270,7 +270,7 @@ class RestartTests(DiskCase):
 
         self.files.make_directory("/mnt/log/lost+found")
         self.files.sync_directory("/mnt/log")
-        self.files.before.append(refuse)
+        self.files.before_operation_hooks.append(refuse)
         config = dataclasses.replace(CONFIG, wal_dir="/mnt/log")
         self.run_and_crash(30, config=config)
         self.start(config=config)
@@ -317,7 +317,7 @@ class StartupErrorTests(DiskCase):
             if path == WAL:
                 raise PermissionError(errno.EACCES, "Permission denied", path)
 
-        self.files.before.append(refuse)
+        self.files.before_operation_hooks.append(refuse)
         with self.assertRaises(PermissionError) as caught:
             DiskMember(self.files)
         self.assertEqual(f"[Errno 13] Permission denied: '{WAL}'", str(caught.exception))
@@ -359,7 +359,7 @@ class BadDiskTests(DiskCase):
             member.clock.advance(0.05)
         [failure] = member.failures
         self.assertRegex(failure.getErrorMessage(), pattern)
-        self.files.before.clear()
+        self.files.before_operation_hooks.clear()
         self.files.capacity_bytes = None
         self.crash()
         self.start_count += 1
@@ -409,7 +409,7 @@ class KnownFailureTests(DiskCase):
                 self.setUp()
                 member = self.start(files_kept=1)
                 self.put(member, 30)
-                self.files.refuse_after(step)
+                self.files.fail_writes_after(step)
                 for _ in range(12):
                     key = b"%d" % len(self.acknowledged)
                     request = PutRequest(key=key, value=b"v" * 100)
@@ -428,7 +428,7 @@ class KnownFailureTests(DiskCase):
         self.put(member, 30)
         before = member.snapshots.snapshot_index
         member.snapshots._snapshot_source = member.snapshots._snapshot_source._replace(
-            record=lambda snapshot: Deferred()
+            record_in_wal=lambda snapshot: Deferred()
         )
         self.put(member, 30)
         self.assertGreater(member.disk.snapshots.list()[0][0], before)
@@ -508,12 +508,12 @@ class KnownFailureTests(DiskCase):
             self.setUp()
             syncs: list[str] = []
             member = self.start(config=config)
-            self.files.before.append(
+            self.files.before_operation_hooks.append(
                 lambda what, path, syncs=syncs: syncs.append(path) if what.startswith("sync") else None
             )
             self.put(member, puts)
             self.assertEqual([], [path for path in syncs if not path.endswith("journal")])
-            self.files.killed()
+            self.files.release_all_locks()
             self.start(config=config)
 
 
@@ -564,7 +564,7 @@ class AcknowledgementTests(DiskCase):
             if what == "sync":
                 raise OSError(errno.EIO, "Input/output error", path)
 
-        self.files.before.append(refuse)
+        self.files.before_operation_hooks.append(refuse)
         client = member.put(b"k")
         member.end_turn()
         self.assertEqual((Code.UNAVAILABLE, "etcdserver: server stopped"), client.outcome)

@@ -55,7 +55,7 @@ class LayoutTests(SynchronousTestCase):
             (directory.capabilities, "d/member/capabilities"),
             (directory.revision_times, "d/member/revision-times"),
             (directory.backup_timeline, "d/member/backup-timeline"),
-            (directory.peer_addresses_checked, "d/member/peer-addresses-checked"),
+            (directory.peer_address_check_marker, "d/member/peer-addresses-checked"),
             (directory.certificates, "d/fixtures"),
         ):
             self.assertEqual(expected, path)

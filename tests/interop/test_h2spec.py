@@ -33,7 +33,7 @@ class Hello(Protocol):
     def dataReceived(self, data: bytes) -> None:
         for kind, stream, argument in self.http2.receive(data, reactor.seconds()):
             if kind == EventKind.DATA:
-                self.http2.consumed(stream, len(argument))
+                self.http2.acknowledge_data(stream, len(argument))
             elif kind in (EventKind.WHOLE, EventKind.ENDED):
                 self.http2.respond(stream, HELLO, b"", b"hello")
         self.write()

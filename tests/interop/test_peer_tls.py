@@ -14,7 +14,7 @@ from tests.interop.clusters import MEMBER_ADD, PUT, ClusterCase, Load, Members
 from tests.interop.servers import wait_until
 from twistedetcd.pb.rpc_pb2 import MemberAddRequest, PutRequest
 from twistedetcd.peers.native.connection import HANDSHAKE_TIMEOUT_SECONDS
-from twistedetcd.peers.native.frames import HELLO_BYTES_MAX, Hello, Kind, Lane, frame
+from twistedetcd.peers.native.frames import HELLO_BYTES_MAX, FrameKind, Hello, Lane, frame
 
 PUTS = 10
 SOCKET_SECONDS_MAX = 3 * HANDSHAKE_TIMEOUT_SECONDS
@@ -83,7 +83,7 @@ class PeerCase(ClusterCase):
     def hello(self, cluster: int, name: str = "m1") -> bytes:
         """The first frame of a member of some cluster."""
         to = self.members.id(name)
-        return frame(Kind.HELLO, Hello(cluster, 0x77, to, Lane.URGENT, "3.6.0").encode())
+        return frame(FrameKind.HELLO, Hello(cluster, 0x77, to, Lane.URGENT, "3.6.0").encode())
 
 
 class CertificateTests(PeerCase):
@@ -182,7 +182,7 @@ class PortTests(PeerCase):
         self.start_under_load("m1", "m2")
         for data, reason in (
             (b"GET /members HTTP/1.1\r\n\r\n", "first record does not look like a TLS handshake"),
-            (frame(Kind.HELLO, b"{}"), "first record does not look like a TLS handshake"),
+            (frame(FrameKind.HELLO, b"{}"), "first record does not look like a TLS handshake"),
         ):
             with closing(self.dial()) as connection:
                 connection.sendall(data)
@@ -206,9 +206,9 @@ class PortTests(PeerCase):
                 "TLS handshake on a plaintext port",
             ),
             (self.hello(0xBAD), "cluster ID mismatch: the sender is in cluster bad, "),
-            (frame(Kind.HELLO, b"[" * 4000), "malformed peer handshake"),
+            (frame(FrameKind.HELLO, b"[" * 4000), "malformed peer handshake"),
             (b"\0\0\0\x02\xff\0", "unknown frame kind 255"),
-            (frame(Kind.MESSAGE, b"x"), "expected a HELLO frame, got MESSAGE"),
+            (frame(FrameKind.MESSAGE, b"x"), "expected a HELLO frame, got MESSAGE"),
             (
                 b"\0\x10\0\0" + bytes(100),
                 f"invalid frame length 1048576: expected 1 to {HELLO_BYTES_MAX} bytes",
@@ -227,7 +227,7 @@ class PortTests(PeerCase):
             connection.settimeout(TRICKLE_SECONDS)
             closed = False
             for number in range(int(2 * HANDSHAKE_TIMEOUT_SECONDS / TRICKLE_SECONDS)):
-                connection.sendall(bytes(frame(Kind.HELLO, b"{" * 100)[number : number + 1]))
+                connection.sendall(bytes(frame(FrameKind.HELLO, b"{" * 100)[number : number + 1]))
                 try:
                     if not connection.recv(1):
                         closed = True

@@ -226,7 +226,7 @@ flags = ["--data-dir=" + os.environ["ETCD_DATA_DIR"], "--fsync-in=thread", "--pe
 etcd = EtcdService(parse(flags, {}, open))
 async def listen():
     reactor.stop()  # no port is needed
-etcd._listen = listen
+etcd._listen_for_clients = listen
 if __name__ == "__main__":
     reactor.callWhenRunning(etcd.startService)
     reactor.run()

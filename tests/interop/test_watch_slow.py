@@ -27,7 +27,7 @@ from twistedetcd.protocols.http2.framing import (
     WINDOW_MAX,
     WINDOW_UPDATE,
     frame,
-    unpack_header,
+    unpack_frame_header,
 )
 from twistedetcd.protocols.http2.hpack import encode
 
@@ -64,7 +64,7 @@ class RawWatch:
             data += received
             at = 0
             while at + 9 <= len(data):
-                high, low, kind, _, _ = unpack_header(data, at)
+                high, low, kind, _, _ = unpack_frame_header(data, at)
                 end = at + 9 + (high << 8 | low)
                 if end > len(data):
                     break

@@ -11,11 +11,11 @@ from twistedetcd.lease import lessor as lessor_module
 from twistedetcd.lease.deadlines import DeadlineQueue
 from twistedetcd.lease.lessor import (
     EXPIRIES_PER_SECOND_MAX,
-    EXPIRY_SPREAD_LEASES_MIN,
+    LEASES_TO_STAGGER_EXPIRY_MIN,
     TTL_MAX_SECONDS,
     Lessor,
 )
-from twistedetcd.lease.ordering import SORT_RUN_LEASES, sort_by_expiry
+from twistedetcd.lease.ordering import LEASES_PER_SORT_SLICE, sort_by_expiry
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.pb.lease_pb2 import Lease
 from twistedetcd.schema import LEASE
@@ -269,7 +269,7 @@ class PrimaryTests(LessorCase):
         self.assertEqual([1, 2], sorted(self.due(61.0)))
 
     def test_leases_stay_usable_while_promotion_is_in_progress(self) -> None:
-        count = 2 * SORT_RUN_LEASES + 10
+        count = 2 * LEASES_PER_SORT_SLICE + 10
         for lease_id in range(1, count + 1):
             self.lessor.grant(lease_id, 10)
         work = self.lessor.promote(0.0, EXTENSION_SECONDS)
@@ -288,7 +288,7 @@ class PrimaryTests(LessorCase):
         self.assertEqual(0, len(self.lessor))
 
     def test_demotion_cancels_a_promotion_in_progress(self) -> None:
-        for lease_id in range(1, SORT_RUN_LEASES + 2):
+        for lease_id in range(1, LEASES_PER_SORT_SLICE + 2):
             self.lessor.grant(lease_id, 10)
         work = self.lessor.promote(0.0, EXTENSION_SECONDS)
         next(work)
@@ -297,7 +297,7 @@ class PrimaryTests(LessorCase):
         self.assertEqual([], self.due(1e9))
 
     def test_new_leader_spreads_the_expiry_of_many_leases(self) -> None:
-        for lease_id in range(1, 3 * EXPIRY_SPREAD_LEASES_MIN + 1):
+        for lease_id in range(1, 3 * LEASES_TO_STAGGER_EXPIRY_MIN + 1):
             self.lessor.grant(lease_id, 10)
         self.promote(0.0)
         self.assertEqual([], self.due(10.9))
@@ -305,10 +305,10 @@ class PrimaryTests(LessorCase):
             self.assertEqual(EXPIRIES_PER_SECOND_MAX, len(self.due(float(second), 10**6)), second)
 
     def test_expiry_of_few_leases_is_not_spread(self) -> None:
-        for lease_id in range(1, EXPIRY_SPREAD_LEASES_MIN):
+        for lease_id in range(1, LEASES_TO_STAGGER_EXPIRY_MIN):
             self.lessor.grant(lease_id, 10)
         self.promote(0.0)
-        self.assertEqual(EXPIRY_SPREAD_LEASES_MIN - 1, len(self.due(11.0, 10**6)))
+        self.assertEqual(LEASES_TO_STAGGER_EXPIRY_MIN - 1, len(self.due(11.0, 10**6)))
 
     def test_primary_lists_leases_in_expiry_order(self) -> None:
         self.promote(0.0)
@@ -422,7 +422,7 @@ class DeadlinesTests(SynchronousTestCase):
         self.assertEqual(5, len(deadlines))
 
     def test_sorting_many_leases_by_expiry_pauses_midway_and_gives_the_right_order(self) -> None:
-        items = [(float(number * 7919 % 12_007), number) for number in range(3 * SORT_RUN_LEASES)]
+        items = [(float(number * 7919 % 12_007), number) for number in range(3 * LEASES_PER_SORT_SLICE)]
         work = sort_by_expiry(items)
         self.assertIsNone(next(work))
         self.assertEqual(sorted(items), list(run_to_completion(work)))

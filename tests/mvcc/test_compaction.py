@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.mvcc.stores import Stack, run
 from twistedetcd.errors import BackendError, CompactedError, FutureRevisionError
 from twistedetcd.mvcc import write_buffer
-from twistedetcd.mvcc.revision import parse
+from twistedetcd.mvcc.revision import parse_record_key
 from twistedetcd.schema import FINISHED_COMPACT, KEY, META, SCHEDULED_COMPACT
 
 
@@ -21,7 +21,7 @@ class CompactionCase(SynchronousTestCase):
 
     def revisions(self) -> list[tuple[int, int, bool]]:
         """Return (main, sub, tombstone) for each stored record."""
-        return [parse(key) for key in self.stack.stored()]
+        return [parse_record_key(key) for key in self.stack.stored()]
 
     def fill(self, rounds: int = 3) -> None:
         """Put the keys a to e, ``rounds`` times."""

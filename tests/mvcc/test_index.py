@@ -11,16 +11,16 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.errors import BackendError
 from twistedetcd.mvcc import index as index_module
-from twistedetcd.mvcc.index import Index
-from twistedetcd.mvcc.revision import TOMBSTONE, main_revision_of, record, record_key
+from twistedetcd.mvcc.index import KeyIndex
+from twistedetcd.mvcc.revision import TOMBSTONE_MARK, main_revision_of, record, record_key
 from twistedetcd.util.varint import varint
 
 
-def put(index: Index, key: bytes, main: int, sub: int = 0) -> tuple[bytes, int]:
+def put(index: KeyIndex, key: bytes, main: int, sub: int = 0) -> tuple[bytes, int]:
     return index.put(key, record_key(main, sub), varint(main))
 
 
-def compact(index: Index, main: int, batch: int = 100) -> list[bytes]:
+def compact(index: KeyIndex, main: int, batch: int = 100) -> list[bytes]:
     """Compact the index and return the removed record keys."""
     return [key for slice_ in index.compact(main, batch) for key in slice_]
 
@@ -29,12 +29,12 @@ class CurrentRevisionTests(SynchronousTestCase):
     """Reads at the current revision."""
 
     def setUp(self) -> None:
-        self.index = Index()
+        self.index = KeyIndex()
         for main, key in enumerate((b"c", b"a", b"\xff\xff", b"b", b"ba"), 2):
             put(self.index, key, main)
 
     def test_version_increments_on_put_and_restarts_after_delete(self) -> None:
-        index = Index()
+        index = KeyIndex()
         self.assertEqual((varint(2), 1), put(index, b"k", 2))
         self.assertEqual((varint(2), 2), put(index, b"k", 3))
         self.assertTrue(index.delete(b"k", record_key(4, 0)))
@@ -49,7 +49,7 @@ class CurrentRevisionTests(SynchronousTestCase):
 
     def test_index_returns_revisions_and_version_or_zero_for_deleted_key(self) -> None:
         for created in (1, 127, 128, 300, 2**14, 2**28 + 5, 2**62):
-            index = Index()
+            index = KeyIndex()
             put(index, b"k", created)
             put(index, b"k", created + 7)
             expected = {"create_revision": created, "mod_revision": created + 7, "version": 2}
@@ -58,7 +58,7 @@ class CurrentRevisionTests(SynchronousTestCase):
             self.assertEqual([0, 0, 0], [index.number(b"k", name) for name in expected])
 
     def test_put_after_a_cached_index_lookup_gives_the_right_create_revision_and_version(self) -> None:
-        index = Index()
+        index = KeyIndex()
         self.assertEqual(0, index.number(b"k", "version"))
         self.assertEqual((varint(2), 1), put(index, b"k", 2))
         self.assertEqual(1, index.number(b"k", "version"))
@@ -89,7 +89,7 @@ class CurrentRevisionTests(SynchronousTestCase):
                 self.assertEqual((records[:2], len(records)), self.index.range_at_revision(start, end, 6, 2))
 
     def test_listing_keys_including_deleted_ones_returns_each_key_once(self) -> None:
-        index = Index()
+        index = KeyIndex()
         for main, name in enumerate((b"a", b"b", b"c", b"d"), 2):
             put(index, name, main)
         put(index, b"c", 6)
@@ -103,7 +103,7 @@ class HistoryTests(SynchronousTestCase):
     """One key: put 1, put 2, delete 3, put 4, delete 5."""
 
     def setUp(self) -> None:
-        self.index = Index()
+        self.index = KeyIndex()
         put(self.index, b"k", 1)
         put(self.index, b"k", 2)
         self.index.delete(b"k", record_key(3, 0))
@@ -165,7 +165,7 @@ class HistoryTests(SynchronousTestCase):
         self.assertIsNone(self.index.get_at_revision(b"k", 8))
 
     def test_compaction_yields_even_when_nothing_is_removed(self) -> None:
-        index = Index()
+        index = KeyIndex()
         for main in range(2):
             for number in range(12_000):
                 put(index, b"%d" % number, 2 + main * 12_000 + number)
@@ -175,7 +175,7 @@ class HistoryTests(SynchronousTestCase):
 
     def test_key_recreated_in_one_revision_survives_compaction(self) -> None:
         for later in (False, True):
-            index = Index()
+            index = KeyIndex()
             put(index, b"k", 2)
             index.delete(b"k", record_key(3, 0))
             put(index, b"k", 3, 1)
@@ -186,7 +186,7 @@ class HistoryTests(SynchronousTestCase):
             self.assertEqual([record_key(3, 0) + b"t"], compact(index, 4)[:1])
 
     def test_restore_rebuilds_key_history_from_records(self) -> None:
-        index = Index()
+        index = KeyIndex()
         for main, key in enumerate(self.all[2:], 3):
             stored = record(b"k", varint(4), varint(main), 1, b"v", 0) if main == 4 else b"\n\x01k"
             self.assertEqual(main, index.restore([(key, stored)], {}))
@@ -202,7 +202,7 @@ class HistoryTests(SynchronousTestCase):
 class RecentRevisionTests(SynchronousTestCase):
     """Pages and counts at recent revisions."""
 
-    def check_page(self, index: Index, start: bytes, end: bytes, main: int) -> bool:
+    def check_page(self, index: KeyIndex, start: bytes, end: bytes, main: int) -> bool:
         """Check the records and the continuation key of a page; return whether the fast path applied."""
         page = index.page_at_revision(start, end, main, 3)
         if page is not None:
@@ -221,10 +221,10 @@ class RecentRevisionTests(SynchronousTestCase):
         self.patch(index_module, "PAGE_RECENT_CHANGES_MAX", 30)
         random = Random(5)
         names = [b"%02d" % number for number in range(40)]
-        index, records, counts_checked, pages = Index(), list[tuple[bytes, bytes]](), 0, 0
+        index, records, counts_checked, pages = KeyIndex(), list[tuple[bytes, bytes]](), 0, 0
         for main in range(2, 400):
             if main == 200:
-                index = Index()
+                index = KeyIndex()
                 index.restore(iter(records), {})
             for sub in range(random.choice((1, 1, 3))):
                 key, at = random.choice(names), record_key(main, sub)
@@ -232,7 +232,7 @@ class RecentRevisionTests(SynchronousTestCase):
                     created, version = index.put(key, at, varint(main))
                     records.append((at, record(key, created, varint(main), version, b"", 0)))
                 elif index.delete(key, at):
-                    records.append((at + TOMBSTONE, b"\x0a\x02" + key))
+                    records.append((at + TOMBSTONE_MARK, b"\x0a\x02" + key))
             start, end = random.choice(names), random.choice([*names, b""])
             for past in range(max(2, main - 60), main + 1):
                 pages += self.check_page(index, start, end, past)
@@ -260,7 +260,7 @@ class RestoreTests(SynchronousTestCase):
             stored = record(key, varint(created), varint(main), version, value, lease)
             records.append((record_key(main, 0), stored))
             expected[key] = created, version, lease
-        index, lease_of = Index(), dict[bytes, int]()
+        index, lease_of = KeyIndex(), dict[bytes, int]()
         self.assertEqual(2999, index.restore(iter(records), lease_of))
         found = {
             key: (index.number(key, "create_revision"), index.number(key, "version"), lease_of.get(key, 0))
@@ -272,13 +272,13 @@ class RestoreTests(SynchronousTestCase):
         stored = record(b"k", varint(2), varint(2), 1, b"v", 0)
         name = record_key(2, 0)
         for damaged in (b"", name[:-1], b"\xff" + name[1:], name[:8] + b"-" + name[9:], name + b"x"):
-            self.assertRaises(BackendError, Index().restore, iter([(name, stored), (damaged, stored)]), {})
+            self.assertRaises(BackendError, KeyIndex().restore, iter([(name, stored), (damaged, stored)]), {})
 
 
 class CostTests(SynchronousTestCase):
     WRITES = 200_000
 
-    def count_put_calls(self, index: Index, main: int) -> int:
+    def count_put_calls(self, index: KeyIndex, main: int) -> int:
         """Count the function calls of one put, including C functions."""
         calls = 0
 
@@ -294,7 +294,7 @@ class CostTests(SynchronousTestCase):
         return calls
 
     def test_put_cost_does_not_grow_with_key_history(self) -> None:
-        index = Index()
+        index = KeyIndex()
         put(index, b"k", 1)
         put(index, b"k", 2)
         early = self.count_put_calls(index, 3)

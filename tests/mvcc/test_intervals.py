@@ -51,13 +51,13 @@ class IntervalTreeTests(SynchronousTestCase):
         self.assertEqual([model[range] for range in sorted(model)], list(tree))
         for key in query_keys:
             expected = [value for range, value in sorted(model.items()) if in_range(key, *range)]
-            self.assertEqual(expected, list(tree.containing(key)))
+            self.assertEqual(expected, list(tree.values_containing_key(key)))
         expected = [
             value
             for range, value in sorted(model.items())
             if any(in_range(key, *range) for key in query_keys)
         ]
-        self.assertEqual(expected, list(tree.containing_any(sorted(query_keys))))
+        self.assertEqual(expected, list(tree.values_containing_any_key(sorted(query_keys))))
         for range, value in model.items():
             self.assertEqual(value, tree.get(range))
         self.assertIsNone(tree.get((b"not there", b"")))
@@ -85,5 +85,5 @@ class IntervalTreeTests(SynchronousTestCase):
             if node is not None:
                 nodes += [node.left, node.right]
                 node.__class__ = Counting  # type: ignore[assignment]
-        self.assertEqual([77], list(tree.containing((77).to_bytes(2, "big"))))
+        self.assertEqual([77], list(tree.values_containing_key((77).to_bytes(2, "big"))))
         self.assertLess(visited, 60)

@@ -169,7 +169,7 @@ class SealingTests(WriteBufferCase):
 
     def test_write_buffer_is_full_when_its_open_batch_reaches_the_operation_or_byte_limit(self) -> None:
         self.pending.operations_max = 3
-        self.patch(module, "BYTES_MAX", 1000)
+        self.patch(module, "BUFFERED_BYTES_MAX", 1000)
         for name in (b"a", b"b", b"c"):
             self.assertFalse(self.pending.is_full)
             self.pending.put(BUCKET, name, b"")
@@ -213,7 +213,7 @@ class RecordTests(WriteBufferCase):
             self.pending.put_record(name, b"record " + name)
         self.backend.write(self.pending.seal() or {})
         self.pending.drop_committed_batch()
-        self.patch(module, "CACHE_BYTES_MAX", 5 * len(b"record 0"))
+        self.patch(module, "RECORD_CACHE_BYTES_MAX", 5 * len(b"record 0"))
         for _ in range(2):
             self.assertEqual([b"record " + name for name in names], self.pending.records(names))
             self.assertLessEqual(len(self.pending._record_cache), 5)
@@ -243,7 +243,7 @@ class ChunkTests(WriteBufferCase):
 
     def setUp(self) -> None:
         super().setUp()
-        self.patch(module, "PART_RECORDS_MAX", 3)
+        self.patch(module, "RECORDS_PER_CHUNK_MAX", 3)
         self.pending = WriteBuffer(self.backend)
 
     def put(self, *numbers: int) -> None:

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.mvcc.revision import main_revision_of, parse, record, record_key
+from twistedetcd.mvcc.revision import main_revision_of, parse_record_key, record, record_key
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.util.varint import varint
 
@@ -27,7 +27,7 @@ class RecordKeyTests(SynchronousTestCase):
     ) -> None:
         self.assertEqual(a < b, record_key(*a) < record_key(*b))
         key = record_key(*a) + (b"t" if is_tombstone else b"")
-        self.assertEqual((*a, is_tombstone), parse(key))
+        self.assertEqual((*a, is_tombstone), parse_record_key(key))
         self.assertEqual(a[0], main_revision_of(key))
 
     def test_malformed_record_key_raises_value_error(self) -> None:
@@ -43,7 +43,7 @@ class RecordKeyTests(SynchronousTestCase):
             b"\x80" + good[1:],
             good[:9] + b"\x80" + good[10:],
         ):
-            self.assertRaises(ValueError, parse, bad)
+            self.assertRaises(ValueError, parse_record_key, bad)
 
 
 class RecordTests(SynchronousTestCase):

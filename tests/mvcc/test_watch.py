@@ -240,11 +240,11 @@ class SlowTests(WatchCase):
             self.store.put(b"a", b"")
             self.stack.settle()
         self.assertEqual([[("PUT", b"a", 2)]], self.received(watch))
-        self.assertEqual(1, self.watches.lagging_count)
+        self.assertEqual(1, self.watches.lagging_watch_count)
         self.receiver.capacity = None
         self.watches.resume(self.receiver)
         self.assertEqual([2, 3, 4, 5], self.revisions(watch))
-        self.assertEqual(0, self.watches.lagging_count)
+        self.assertEqual(0, self.watches.lagging_watch_count)
 
     def test_slow_receiver_does_not_delay_other_receivers(self) -> None:
         self.receiver.capacity = 0

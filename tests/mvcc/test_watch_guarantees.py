@@ -309,7 +309,7 @@ class GuaranteesCase(SynchronousTestCase):
         self.patch(watch, "RECEIVER_CALL_COST", 1)
         self.patch(watch, "CHANGE_MATCH_COST", 1)
         self.patch(watch, "COHORT_REVISION_SPAN", 3)
-        self.patch(watch, "GATHER_SLICES_MAX", 2)
+        self.patch(watch, "COHORT_GATHERING_SLICES_MAX", 2)
         self.patch(watch, "GROUPS_PER_SLICE", 3)
         self.patch(catchup, "MERGE_CANDIDATES_MAX", 2)
         self.patch(catchup, "MERGED_WATCHES_MAX", 3)

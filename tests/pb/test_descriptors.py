@@ -28,7 +28,7 @@ from twistedetcd.pb import (
     v3election_pb2,
     v3lock_pb2,
 )
-from twistedetcd.pb.pool import POOL
+from twistedetcd.pb.pool import DESCRIPTOR_POOL
 
 MODULES = (
     auth_pb2,
@@ -108,7 +108,7 @@ class PrivatePoolTests(SynchronousTestCase):
     """An application may use another etcd client, whose messages have the same full names, beside ours."""
 
     def test_import_adds_nothing_to_the_default_descriptor_pool(self) -> None:
-        self.assertIsNot(Default(), POOL)
+        self.assertIsNot(Default(), DESCRIPTOR_POOL)
         with self.assertRaises(KeyError):
             Default().FindMessageTypeByName("etcdserverpb.InternalRaftRequest")
 

@@ -11,7 +11,12 @@ from tests.server.coordination.test_peers import FakeImage
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError, TimeoutError
 from twistedetcd.interfaces import IHTTPCarrier, IPeerObservatory, IPeerTransport, IPeerTransportFactory
-from twistedetcd.peers.choice import ClockConvertingTransport, NoPeers, NoPeersFactory, open_transport
+from twistedetcd.peers.choice import (
+    ClockConvertingTransport,
+    NoPeersFactory,
+    NullPeerTransport,
+    open_transport,
+)
 from twistedetcd.peers.native.transport import PeerTransport
 from twistedetcd.protocols.yielding import CPUYielder
 from twistedetcd.raft.types import Message, MessageType
@@ -28,7 +33,7 @@ class ChoiceTests(SynchronousTestCase):
     """``--peer-transport``."""
 
     def test_peer_transport_flag_set_to_none_selects_the_no_op_transport(self) -> None:
-        self.assertIsInstance(open_transport(config(NO_TRANSPORT_FLAG), None), NoPeers)
+        self.assertIsInstance(open_transport(config(NO_TRANSPORT_FLAG), None), NullPeerTransport)
 
     def test_default_transport_speaks_the_native_protocol(self) -> None:
         self.assertIsInstance(open_transport(config(), None), PeerTransport)
@@ -66,7 +71,7 @@ class NoPeersTests(SynchronousTestCase):
 
     def test_no_op_transport_provides_the_interface_and_drops_everything(self) -> None:
         verifyObject(IPeerTransportFactory, NoPeersFactory())
-        transport: Any = NoPeers()
+        transport: Any = NullPeerTransport()
         verifyObject(IPeerTransport, transport)
         transport.start(None)
         transport.add_peer(2, ["http://two"])

@@ -30,12 +30,12 @@ class PausingTransport(StringTransport):
 
 
 class CountingOwner(ConnectionOwner):
-    """Counts ``ready`` calls, and sends another frame on each."""
+    """Counts ``on_send_queue_drained`` calls, and sends another frame on each."""
 
     def __init__(self) -> None:
         self.ready_calls = 0
 
-    def ready(self, connection: PeerConnection) -> None:
+    def on_send_queue_drained(self, connection: PeerConnection) -> None:
         self.ready_calls += 1
         connection.send([b"more"])
 

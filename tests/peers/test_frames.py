@@ -12,9 +12,9 @@ from twistedetcd.peers.native.frames import (
     HELLO_BYTES_MAX,
     PROTOCOL_VERSION,
     FrameError,
+    FrameKind,
     FrameParser,
     Hello,
-    Kind,
     Lane,
     frame,
 )
@@ -25,39 +25,43 @@ IDS = st.integers(1, 2**64 - 1)
 class FrameTests(SynchronousTestCase):
     """Encoding and incremental parsing of frames."""
 
-    @given(st.lists(st.tuples(st.sampled_from(Kind), st.binary(max_size=300))), st.data())
+    @given(st.lists(st.tuples(st.sampled_from(FrameKind), st.binary(max_size=300))), st.data())
     def test_frames_are_parsed_however_the_bytes_are_split(
-        self, sent: list[tuple[Kind, bytes]], data: st.DataObject
+        self, sent: list[tuple[FrameKind, bytes]], data: st.DataObject
     ) -> None:
         stream = b"".join(frame(kind, body[:7], body[7:]) for kind, body in sent)
         cuts = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=20)))
-        frames, received = FrameParser(1000), list[tuple[Kind, bytes]]()
+        frames, received = FrameParser(1000), list[tuple[FrameKind, bytes]]()
         for start, end in zip([0, *cuts], [*cuts, len(stream)], strict=True):
             received += frames.receive(stream[start:end])
         self.assertEqual(sent, received)
 
     def test_frame_is_yielded_only_after_its_last_byte(self) -> None:
-        frames, data = FrameParser(), frame(Kind.MESSAGE, b"abc")
+        frames, data = FrameParser(), frame(FrameKind.MESSAGE, b"abc")
         for number in range(len(data) - 1):
             self.assertEqual([], list(frames.receive(data[number : number + 1])))
-        self.assertEqual([(Kind.MESSAGE, b"abc")], list(frames.receive(data[-1:])))
+        self.assertEqual([(FrameKind.MESSAGE, b"abc")], list(frames.receive(data[-1:])))
 
     def test_invalid_frame_length_is_rejected_from_the_header(self) -> None:
         for length in (0, HELLO_BYTES_MAX + 1, 0xFFFF_FFFF):
-            data = length.to_bytes(4, "big") + bytes((Kind.MESSAGE,))
+            data = length.to_bytes(4, "big") + bytes((FrameKind.MESSAGE,))
             error = self.assertRaises(FrameError, list, FrameParser().receive(data))
             self.assertIn(f"invalid frame length {length}:", str(error))
         self.assertEqual([], list(FrameParser().receive(HELLO_BYTES_MAX.to_bytes(4, "big") + b"\5")))
 
     def test_frames_before_an_oversized_one_are_delivered(self) -> None:
         """A new size limit applies from the next frame on."""
-        frames, received = FrameParser(10), list[Kind]()
-        data = frame(Kind.HELLO, b"short") + frame(Kind.MESSAGE, bytes(50)) + frame(Kind.MESSAGE, bytes(200))
+        frames, received = FrameParser(10), list[FrameKind]()
+        data = (
+            frame(FrameKind.HELLO, b"short")
+            + frame(FrameKind.MESSAGE, bytes(50))
+            + frame(FrameKind.MESSAGE, bytes(200))
+        )
         with self.assertRaises(FrameError):
             for kind, _ in frames.receive(data):
                 received.append(kind)
                 frames.bytes_max = 100
-        self.assertEqual([Kind.HELLO, Kind.MESSAGE], received)
+        self.assertEqual([FrameKind.HELLO, FrameKind.MESSAGE], received)
 
     def test_unknown_frame_kind_is_named_in_the_error(self) -> None:
         error = self.assertRaises(FrameError, list, FrameParser().receive(b"\0\0\0\x01\x63"))
@@ -65,7 +69,7 @@ class FrameTests(SynchronousTestCase):
 
     def test_handshake_starts_with_a_zero_byte_unlike_http_and_tls(self) -> None:
         hello = Hello(2**64 - 1, 2**64 - 1, 2**64 - 1, Lane.URGENT, "3.6.14")
-        self.assertEqual(0, frame(Kind.HELLO, hello.encode())[0])
+        self.assertEqual(0, frame(FrameKind.HELLO, hello.encode())[0])
 
 
 class HelloTests(SynchronousTestCase):

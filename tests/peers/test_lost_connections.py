@@ -11,7 +11,7 @@ from tests.peers.test_port import CLUSTER, MESSAGE, OTHER, OURS, THEIRS, PeerPor
 from twistedetcd.interfaces import PeerStatistics
 from twistedetcd.peers.native.connection import READ_TIMEOUT_SECONDS
 from twistedetcd.peers.native.dialing import RECONNECT_DELAY_SECONDS_MAX
-from twistedetcd.peers.native.frames import Kind, Lane, frame
+from twistedetcd.peers.native.frames import FrameKind, Lane, frame
 from twistedetcd.testing.receiver import RecordingReceiver
 from twistedetcd.wire import encode_message
 
@@ -75,7 +75,7 @@ class ActiveTests(LostConnectionsCase):
         self.clock.advance(READ_TIMEOUT_SECONDS + 2.0)
         self.assertEqual(1, self.take_log_counts()[INACTIVE])
         self.assertEqual(1, self.statistics.disconnections)
-        self.network.go_on(OURS)
+        self.network.unstall(OURS)
         self.clock.advance(2 * RECONNECT_DELAY_SECONDS_MAX)
         self.assertEqual(1, self.take_log_counts()[ACTIVE])
 
@@ -95,11 +95,11 @@ class ReceivedFailuresTests(LostConnectionsCase):
         return self.statistics.received_failures
 
     def test_invalid_or_truncated_frame_counts_as_a_receive_failure(self) -> None:
-        whole = frame(Kind.MESSAGE, encode_message(MESSAGE))
+        whole = frame(FrameKind.MESSAGE, encode_message(MESSAGE))
         for count, (data, reason) in enumerate(
             (
                 (b"\xff" * 5, None),
-                (frame(Kind.MESSAGE, b"\xff"), None),
+                (frame(FrameKind.MESSAGE, b"\xff"), None),
                 (whole[:-1], None),
                 (whole + whole[:3], None),
                 (whole + whole[:1], ConnectionLost()),
@@ -115,7 +115,8 @@ class ReceivedFailuresTests(LostConnectionsCase):
     def test_close_between_frames_is_not_a_receive_failure(self) -> None:
         """Neither is an invalid frame from another sender."""
         self.assertEqual(
-            0, self.send_and_close(self.connect_as_member(), frame(Kind.MESSAGE, encode_message(MESSAGE)))
+            0,
+            self.send_and_close(self.connect_as_member(), frame(FrameKind.MESSAGE, encode_message(MESSAGE))),
         )
         self.assertEqual(0, self.send_and_close(self.connect_as_member(), b"", ConnectionLost()))
         self.assertEqual(0, self.send_and_close(self.connect_as_member(sender=OTHER), b"\xff" * 5))

@@ -20,9 +20,9 @@ from twistedetcd.peers.native.dialing import RECONNECT_DELAY_SECONDS_MAX
 from twistedetcd.peers.native.frames import (
     HELLO_BYTES_MAX,
     PROTOCOL_VERSION,
+    FrameKind,
     FrameParser,
     Hello,
-    Kind,
     Lane,
     frame,
 )
@@ -51,7 +51,7 @@ class RemoteEnd(Protocol):
         self.received = b""
         self.ended: Failure | None = None
         self._frames = FrameParser(FRAME_BYTES_MAX)
-        self.frames: list[tuple[Kind, bytes]] = []
+        self.frames: list[tuple[FrameKind, bytes]] = []
 
     def dataReceived(self, data: bytes) -> None:
         self.received += data
@@ -61,8 +61,8 @@ class RemoteEnd(Protocol):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.ended = reason
 
-    def kinds(self) -> list[Kind]:
-        return [kind for kind, _ in self.frames if kind is not Kind.PING]
+    def kinds(self) -> list[FrameKind]:
+        return [kind for kind, _ in self.frames if kind is not FrameKind.PING]
 
 
 class PeerPortCase(SynchronousTestCase):
@@ -102,12 +102,12 @@ class PeerPortCase(SynchronousTestCase):
 
     def hello(self, **fields: Any) -> bytes:
         hello = Hello(CLUSTER, THEIRS, OURS, Lane.URGENT, "3.6.14")._replace(**fields)
-        return frame(Kind.HELLO, hello.encode())
+        return frame(FrameKind.HELLO, hello.encode())
 
     def connect_as_member(self, **fields: Any) -> RemoteEnd:
         """Connect as a member and complete the handshake."""
         remote = self.connect_and_send(self.hello(**fields))
-        self.assertEqual([Kind.WELCOME], remote.kinds())
+        self.assertEqual([FrameKind.WELCOME], remote.kinds())
         return remote
 
     def send_data(self, remote: RemoteEnd, data: bytes) -> None:
@@ -128,7 +128,7 @@ class HandshakeTests(PeerPortCase):
         remote = self.connect_as_member()
         welcome = Hello.decode(remote.frames[0][1])
         self.assertEqual(Hello(CLUSTER, OURS, THEIRS, Lane.URGENT, "3.6.14"), welcome)
-        self.send_data(remote, frame(Kind.MESSAGE, encode_message(MESSAGE)))
+        self.send_data(remote, frame(FrameKind.MESSAGE, encode_message(MESSAGE)))
         self.assertEqual([MESSAGE], self.receiver.messages)
         self.assertEqual([], self.warnings())
 
@@ -162,9 +162,9 @@ class HandshakeTests(PeerPortCase):
             self.logged.clear()
             for _ in range(3):
                 remote = self.connect_and_send(
-                    self.hello(**fields) + frame(Kind.MESSAGE, encode_message(MESSAGE))
+                    self.hello(**fields) + frame(FrameKind.MESSAGE, encode_message(MESSAGE))
                 )
-                self.assertEqual([(Kind.REFUSED, f"{code} {text}".encode())], remote.frames)
+                self.assertEqual([(FrameKind.REFUSED, f"{code} {text}".encode())], remote.frames)
                 self.assertIsNotNone(remote.ended)
             self.assertEqual(
                 [f"rejected connection on peer endpoint remote_addr={THEIRS:x}:2380 error={text}"],
@@ -176,8 +176,8 @@ class HandshakeTests(PeerPortCase):
         for data, expected_text in (
             (b"\x16\x03\x01\x02\x00", "TLS handshake on a plaintext port"),
             ((HELLO_BYTES_MAX + 1).to_bytes(4, "big") + b"\0", "invalid frame length 4097:"),
-            (frame(Kind.MESSAGE, encode_message(MESSAGE)), "expected a HELLO frame, got MESSAGE"),
-            (frame(Kind.HELLO, b"{}"), "malformed peer handshake"),
+            (frame(FrameKind.MESSAGE, encode_message(MESSAGE)), "expected a HELLO frame, got MESSAGE"),
+            (frame(FrameKind.HELLO, b"{}"), "malformed peer handshake"),
             (b"\0\0\0\x01\xff", "unknown frame kind 255"),
         ):
             self.logged.clear()
@@ -233,17 +233,17 @@ class EstablishedConnectionTests(PeerPortCase):
     def test_invalid_frame_closes_only_its_own_connection(self) -> None:
         good = self.connect_as_member(lane=Lane.BULK)
         for data, expected_text in (
-            (frame(Kind.MESSAGE, b"\xff\xff"), "cannot decode Raft message"),
-            (frame(Kind.HELLO, b""), "unexpected HELLO frame on a Raft connection"),
-            (frame(Kind.SNAPSHOT_CHUNK, b"x"), "unexpected SNAPSHOT_CHUNK frame on a Raft connection"),
-            (frame(Kind.PONG, b"x"), "PONG frame has an invalid length"),
-            (frame(Kind.RPC_REQUEST, bytes(8)), "RPC_REQUEST frame is too short (8 bytes)"),
+            (frame(FrameKind.MESSAGE, b"\xff\xff"), "cannot decode Raft message"),
+            (frame(FrameKind.HELLO, b""), "unexpected HELLO frame on a Raft connection"),
+            (frame(FrameKind.SNAPSHOT_CHUNK, b"x"), "unexpected SNAPSHOT_CHUNK frame on a Raft connection"),
+            (frame(FrameKind.PONG, b"x"), "PONG frame has an invalid length"),
+            (frame(FrameKind.RPC_REQUEST, bytes(8)), "RPC_REQUEST frame is too short (8 bytes)"),
             (
-                frame(Kind.RPC_REQUEST, bytes(RPC_REQUEST_BYTES_MAX + 1)),
+                frame(FrameKind.RPC_REQUEST, bytes(RPC_REQUEST_BYTES_MAX + 1)),
                 "peer RPC request is too large (65537 bytes",
             ),
-            (frame(Kind.RPC_REQUEST, bytes(8) + b"\x01\xff"), "peer RPC method name is not valid UTF-8"),
-            (frame(Kind.RPC_RESPONSE, bytes(7)), "RPC_RESPONSE frame is too short (7 bytes)"),
+            (frame(FrameKind.RPC_REQUEST, bytes(8) + b"\x01\xff"), "peer RPC method name is not valid UTF-8"),
+            (frame(FrameKind.RPC_RESPONSE, bytes(7)), "RPC_RESPONSE frame is too short (7 bytes)"),
             (
                 (FRAME_BYTES_MAX + 1).to_bytes(4, "big") + b"\5",
                 f"invalid frame length {FRAME_BYTES_MAX + 1}:",
@@ -255,7 +255,7 @@ class EstablishedConnectionTests(PeerPortCase):
             self.assertIsNotNone(remote.ended, expected_text)
             [warning] = self.warnings()
             self.assertIn(expected_text, warning)
-        self.send_data(good, frame(Kind.MESSAGE, encode_message(MESSAGE)))
+        self.send_data(good, frame(FrameKind.MESSAGE, encode_message(MESSAGE)))
         self.assertEqual([MESSAGE], self.receiver.messages)
 
     def test_rpc_response_with_unknown_id_or_wrong_sender_is_dropped(self) -> None:
@@ -263,28 +263,30 @@ class EstablishedConnectionTests(PeerPortCase):
         pending = self.transport.ask(OTHER, "word", b"", 1.0)
         remote = self.connect_as_member()
         for number in (1, 99):
-            self.send_data(remote, frame(Kind.RPC_RESPONSE, REQUEST_ID.pack(number), b"mine"))
+            self.send_data(remote, frame(FrameKind.RPC_RESPONSE, REQUEST_ID.pack(number), b"mine"))
         self.assertNoResult(pending)
         self.assertIsNone(remote.ended)
         self.clock.advance(2.0)
         self.failureResultOf(pending, EtcdError)
 
     def test_oversized_rpc_response_is_replaced_by_an_error(self) -> None:
-        self.receiver.answers = lambda sender, kind, body: _succeed_with(bytes(RPC_RESPONSE_BYTES_MAX + 1))
+        self.receiver.peer_rpc_handler = lambda sender, kind, body: _succeed_with(
+            bytes(RPC_RESPONSE_BYTES_MAX + 1)
+        )
         remote = self.connect_as_member()
-        self.send_data(remote, frame(Kind.RPC_REQUEST, REQUEST_ID.pack(1), b"\4word"))
+        self.send_data(remote, frame(FrameKind.RPC_REQUEST, REQUEST_ID.pack(1), b"\4word"))
         [(kind, body)] = remote.frames[1:]
-        self.assertEqual((Kind.RPC_ERROR, Code.UNKNOWN), (kind, body[8]))
+        self.assertEqual((FrameKind.RPC_ERROR, Code.UNKNOWN), (kind, body[8]))
         self.assertIn(b"8388609 bytes", body)
 
     def test_silent_connection_is_closed_and_a_pinging_one_stays_open(self) -> None:
         silent, alive = self.connect_as_member(lane=Lane.BULK), self.connect_as_member()
         for _ in range(int(READ_TIMEOUT_SECONDS) + 3):
-            self.send_data(alive, frame(Kind.PING, bytes(8)))
+            self.send_data(alive, frame(FrameKind.PING, bytes(8)))
             self.clock.advance(0.9)
         self.assertIsNotNone(silent.ended)
         self.assertIsNone(alive.ended)
-        self.assertIn((Kind.PONG, bytes(8)), alive.frames)
+        self.assertIn((FrameKind.PONG, bytes(8)), alive.frames)
 
 
 def _succeed_with(body: bytes) -> Deferred[bytes]:
@@ -300,21 +302,27 @@ class IncomingSnapshotTests(PeerPortCase):
         super().setUp()
         snapshot = Snapshot(7, 3, ConfState(voters=(OURS, THEIRS)))
         self.begin = frame(
-            Kind.SNAPSHOT_START, encode_message(Message(MessageType.SNAP, OURS, THEIRS, 3, snapshot=snapshot))
+            FrameKind.SNAPSHOT_START,
+            encode_message(Message(MessageType.SNAP, OURS, THEIRS, 3, snapshot=snapshot)),
         )
 
     def test_snapshot_with_wrong_length_or_checksum_is_aborted(self) -> None:
         for end in (struct.pack(">QI", 3, 0), struct.pack(">QI", 4, 0x364B3FB7), b"short"):
             remote = self.connect_as_member(lane=Lane.IMAGE)
             self.send_data(
-                remote, self.begin + frame(Kind.SNAPSHOT_CHUNK, b"abc") + frame(Kind.SNAPSHOT_END, end)
+                remote,
+                self.begin + frame(FrameKind.SNAPSHOT_CHUNK, b"abc") + frame(FrameKind.SNAPSHOT_END, end),
             )
             self.assertIsNotNone(remote.ended)
             self.assertEqual(["abort"], self.receiver.sinks[-1].ends)
         self.assertEqual([], self.receiver.messages)
 
     def test_out_of_order_snapshot_frame_closes_the_connection(self) -> None:
-        for data in (frame(Kind.SNAPSHOT_CHUNK, b"x"), self.begin * 2, frame(Kind.RPC_REQUEST, bytes(20))):
+        for data in (
+            frame(FrameKind.SNAPSHOT_CHUNK, b"x"),
+            self.begin * 2,
+            frame(FrameKind.RPC_REQUEST, bytes(20)),
+        ):
             remote = self.connect_as_member(lane=Lane.IMAGE)
             self.send_data(remote, data)
             self.assertIsNotNone(remote.ended)
@@ -322,7 +330,7 @@ class IncomingSnapshotTests(PeerPortCase):
 
     def test_restarted_snapshot_transfer_aborts_the_previous_one(self) -> None:
         first = self.connect_as_member(lane=Lane.IMAGE)
-        self.send_data(first, self.begin + frame(Kind.SNAPSHOT_CHUNK, b"x"))
+        self.send_data(first, self.begin + frame(FrameKind.SNAPSHOT_CHUNK, b"x"))
         second = self.connect_as_member(lane=Lane.IMAGE)
         self.send_data(second, self.begin)
         self.assertEqual([["abort"], []], [sink.ends for sink in self.receiver.sinks])
@@ -330,7 +338,7 @@ class IncomingSnapshotTests(PeerPortCase):
 
     def test_undecodable_snapshot_message_closes_the_connection(self) -> None:
         remote = self.connect_as_member(lane=Lane.IMAGE)
-        self.send_data(remote, frame(Kind.SNAPSHOT_START, b"\xff"))
+        self.send_data(remote, frame(FrameKind.SNAPSHOT_START, b"\xff"))
         self.assertIsNotNone(remote.ended)
         self.assertEqual([], self.receiver.sinks)
 
@@ -378,10 +386,10 @@ class DialingTests(PeerPortCase):
             Hello.decode(body)
             for connection in accepted
             for kind, body in connection.frames
-            if kind is Kind.HELLO
+            if kind is FrameKind.HELLO
         ]
         self.assertIn(Lane.IMAGE, {hello.lane for hello in hellos})
-        self.assertEqual([(THEIRS, False)], self.receiver.reports)
+        self.assertEqual([(THEIRS, False)], self.receiver.snapshot_reports)
 
     def test_next_peer_url_is_dialed_when_the_first_fails(self) -> None:
         accepted = self.listen_as(THEIRS)
@@ -398,10 +406,13 @@ class DialingTests(PeerPortCase):
 
     def test_no_messages_are_sent_after_an_invalid_handshake_reply(self) -> None:
         for reply, expected_text in (
-            (frame(Kind.WELCOME, Hello(CLUSTER, OTHER, OURS, Lane.URGENT, "").encode()), "got 3333"),
-            (frame(Kind.WELCOME, Hello(0xC2, THEIRS, OURS, Lane.URGENT, "").encode()), "cluster ID mismatch"),
-            (frame(Kind.MESSAGE, encode_message(MESSAGE)), "expected a WELCOME frame, got MESSAGE"),
-            (frame(Kind.REFUSED, b"cluster another cluster"), "another cluster"),
+            (frame(FrameKind.WELCOME, Hello(CLUSTER, OTHER, OURS, Lane.URGENT, "").encode()), "got 3333"),
+            (
+                frame(FrameKind.WELCOME, Hello(0xC2, THEIRS, OURS, Lane.URGENT, "").encode()),
+                "cluster ID mismatch",
+            ),
+            (frame(FrameKind.MESSAGE, encode_message(MESSAGE)), "expected a WELCOME frame, got MESSAGE"),
+            (frame(FrameKind.REFUSED, b"cluster another cluster"), "another cluster"),
             (b"HTTP/1.1 400 Bad Request\r\n\r\n", "peer replied with HTTP"),
         ):
             self.logged.clear()
@@ -414,7 +425,9 @@ class DialingTests(PeerPortCase):
             self.assertTrue(
                 any(expected_text in line for line in self.warnings()), (expected_text, self.warnings())
             )
-            self.assertEqual({Kind.HELLO}, {kind for connection in accepted for kind in connection.kinds()})
+            self.assertEqual(
+                {FrameKind.HELLO}, {kind for connection in accepted for kind in connection.kinds()}
+            )
             self.transport.remove_peer(THEIRS)
             self.network.stop_listening(THEIRS)
         self.assertEqual([], self.receiver.messages)
@@ -423,8 +436,8 @@ class DialingTests(PeerPortCase):
         accepted = self.listen_as(THEIRS)
         self.transport.add_peer(THEIRS, ("http://x/2222",))
         self.clock.advance(0.05)
-        self.send_data(accepted[0], frame(Kind.REFUSED, b"removed you were removed"))
-        self.assertEqual(1, self.receiver.removals)
+        self.send_data(accepted[0], frame(FrameKind.REFUSED, b"removed you were removed"))
+        self.assertEqual(1, self.receiver.removal_notice_count)
 
     def test_unanswered_handshake_times_out_and_is_retried(self) -> None:
         accepted = self.listen_as(THEIRS)
@@ -437,12 +450,12 @@ class DialingTests(PeerPortCase):
         accepted = self.listen_as(THEIRS)
         self.transport.add_peer(THEIRS, ("http://x/2222",))
         self.clock.advance(0.05)
-        welcome = frame(Kind.WELCOME, Hello(CLUSTER, THEIRS, OURS, Lane.URGENT, "").encode())
+        welcome = frame(FrameKind.WELCOME, Hello(CLUSTER, THEIRS, OURS, Lane.URGENT, "").encode())
         self.send_data(accepted[0], welcome)
         self.clock.advance(1.0)
-        [ping] = [body for kind, body in accepted[0].frames if kind is Kind.PING]
+        [ping] = [body for kind, body in accepted[0].frames if kind is FrameKind.PING]
         self.clock.advance(0.2)
-        self.send_data(accepted[0], frame(Kind.PONG, ping))
+        self.send_data(accepted[0], frame(FrameKind.PONG, ping))
         statistics = self.transport.statistics()[THEIRS]
         self.assertTrue(0.2 < statistics.round_trip_seconds < 0.4, statistics)
         counts = dict(statistics.round_trips)
@@ -453,7 +466,9 @@ class DialingTests(PeerPortCase):
     ) -> None:
         """Complete the handshake of the given outbound connections."""
         for connection, lane in zip(outbound, lanes, strict=True):
-            self.send_data(connection, frame(Kind.WELCOME, Hello(CLUSTER, THEIRS, OURS, lane, "").encode()))
+            self.send_data(
+                connection, frame(FrameKind.WELCOME, Hello(CLUSTER, THEIRS, OURS, lane, "").encode())
+            )
 
     def test_peer_is_active_only_once_both_outbound_connections_complete_their_handshake(self) -> None:
         """A reconnect resets ``active_since``."""
@@ -484,8 +499,8 @@ class DialingTests(PeerPortCase):
         pending = self.transport.ask(THEIRS, "word", b"", 1000.0)
         self.transport.send([heartbeat, append])
         self.clock.advance(0.1)
-        self.assertEqual([Kind.WELCOME, Kind.RPC_REQUEST, Kind.MESSAGE], urgent.kinds())
-        self.assertEqual([(Kind.MESSAGE, encode_message(append))], bulk.frames[1:])
+        self.assertEqual([FrameKind.WELCOME, FrameKind.RPC_REQUEST, FrameKind.MESSAGE], urgent.kinds())
+        self.assertEqual([(FrameKind.MESSAGE, encode_message(append))], bulk.frames[1:])
         self.assertEqual(0, self.transport.statistics()[THEIRS].sent_failures)
         urgent.transport.abortConnection()
         self.clock.advance(0.1)
@@ -502,7 +517,8 @@ class DialingTests(PeerPortCase):
         self.clock.advance(0.05)
         for connection, member in zip(accepted, (THEIRS, OTHER), strict=True):
             self.send_data(
-                connection[0], frame(Kind.WELCOME, Hello(CLUSTER, member, OURS, Lane.URGENT, "").encode())
+                connection[0],
+                frame(FrameKind.WELCOME, Hello(CLUSTER, member, OURS, Lane.URGENT, "").encode()),
             )
         accepted[0][0].transport.abortConnection()
         self.clock.advance(0.01)
@@ -518,18 +534,18 @@ class DialingTests(PeerPortCase):
         self.assertFalse(self.transport.statistics()[THEIRS].active)
         for connection in accepted:
             self.send_data(
-                connection, frame(Kind.WELCOME, Hello(CLUSTER, THEIRS, OURS, Lane.URGENT, "").encode())
+                connection, frame(FrameKind.WELCOME, Hello(CLUSTER, THEIRS, OURS, Lane.URGENT, "").encode())
             )
         self.transport.send([MESSAGE._replace(to=THEIRS, sender=OURS)])
-        sent = len(frame(Kind.MESSAGE, encode_message(MESSAGE._replace(to=THEIRS, sender=OURS))))
-        self.send_data(accepted[0], frame(Kind.PONG, bytes(8)))
+        sent = len(frame(FrameKind.MESSAGE, encode_message(MESSAGE._replace(to=THEIRS, sender=OURS))))
+        self.send_data(accepted[0], frame(FrameKind.PONG, bytes(8)))
         statistics = self.transport.statistics()[THEIRS]
         self.assertEqual(
             (True, sent, 0), (statistics.active, statistics.sent_bytes, statistics.sent_failures)
         )
-        self.assertGreaterEqual(statistics.received_bytes, len(frame(Kind.PONG, bytes(8))))
+        self.assertGreaterEqual(statistics.received_bytes, len(frame(FrameKind.PONG, bytes(8))))
         self.network.stop_listening(THEIRS)
-        self.network.resets = True
+        self.network.cut_resets_connections = True
         self.network.cut(OURS, THEIRS)
         self.clock.advance(3.0)
         self.transport.send([MESSAGE._replace(to=THEIRS, sender=OURS)])

@@ -11,9 +11,9 @@ from tests.peers.test_rafthttp_conformance import make_transport
 from twistedetcd.errors import UnsupportedError
 from twistedetcd.peers.limits import PeerConnectionLimits
 from twistedetcd.peers.port import CONNECTIONS_MAX
-from twistedetcd.peers.rafthttp.codec import RaftStreamDecoder, StreamType, encode, keepalive
+from twistedetcd.peers.rafthttp.codec import RaftStreamDecoder, StreamType, encode, encode_keepalive
 from twistedetcd.peers.rafthttp.connection import STALL_TIMEOUT_SECONDS
-from twistedetcd.peers.rafthttp.transport import UNKNOWN_SENDERS_MAX
+from twistedetcd.peers.rafthttp.transport import NON_MEMBER_SENDERS_MAX
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Snapshot
 from twistedetcd.server.coordination.peers import IS_ETCD_RPC
 from twistedetcd.testing.receiver import FakeDBSnapshot, RecordingReceiver
@@ -73,7 +73,7 @@ class CodecTests(SynchronousTestCase):
     def test_stream_decoder_skips_keepalives_and_empty_snapshot_fields(self):
         """etcd 3.5 puts an empty snapshot into every message."""
         padded = MESSAGE._replace(snapshot=Snapshot(0, 0, ConfState()))
-        data = keepalive(StreamType.MESSAGE) + encode(StreamType.MESSAGE, padded)
+        data = encode_keepalive(StreamType.MESSAGE) + encode(StreamType.MESSAGE, padded)
         self.assertEqual([MESSAGE], list(RaftStreamDecoder(StreamType.MESSAGE, BYTES_MAX).receive(data)))
 
     def test_decoder_rejects_oversized_and_unknown_records_immediately(self):
@@ -164,7 +164,7 @@ class BadInputTests(AutoCase):
         self.transport.send_snapshot(SNAPSHOT._replace(to=THEIRS), image)
         self.clock.advance(STALL_TIMEOUT_SECONDS + 2)
         self.assertIsNotNone(client.ended)
-        self.assertEqual(([THEIRS], [(THEIRS, False)]), (self.receiver.lost, self.receiver.reports))
+        self.assertEqual(([THEIRS], [(THEIRS, False)]), (self.receiver.lost, self.receiver.snapshot_reports))
         self.assert_logged_once("lost TCP streaming connection")
         self.assert_logged_once("snapshot to member 2222: peer has not read")
 
@@ -188,12 +188,12 @@ class BadInputTests(AutoCase):
     def test_number_of_unknown_senders_tracked_for_replies_is_bounded(self):
         """Only the most recent unknown senders can be replied to."""
         reads = self.serve(response(204))
-        senders = range(1, 2 * UNKNOWN_SENDERS_MAX)
+        senders = range(1, 2 * NON_MEMBER_SENDERS_MAX)
         for sender in senders:
             self.connect_and_send(request("POST /raft", encode_message(MESSAGE), x_server_from=f"{sender:x}"))
         self.transport.send([REPLY._replace(to=sender) for sender in senders])
         self.clock.advance(1)
-        self.assertEqual(UNKNOWN_SENDERS_MAX, len(reads))
+        self.assertEqual(NON_MEMBER_SENDERS_MAX, len(reads))
 
     def test_connection_flood_does_not_evict_the_stream_of_a_member(self):
         self.transport.add_peer(THEIRS, URLS)
@@ -211,7 +211,7 @@ class BadInputTests(AutoCase):
             self.serve(response(403, text))
             self.transport.send([REPLY._replace(sender=sender)])
             self.clock.advance(5)
-            self.assertEqual(removals, self.receiver.removals)
+            self.assertEqual(removals, self.receiver.removal_notice_count)
 
 
 class ProtocolSelectionTests(AutoCase):
@@ -230,7 +230,7 @@ class ProtocolSelectionTests(AutoCase):
 
     def test_receiver_learns_that_a_peer_runs_etcd_before_getting_its_first_message(self):
         events = []
-        self.receiver.answers = lambda sender, kind, body: succeed(events.append((sender, kind)))
+        self.receiver.peer_rpc_handler = lambda sender, kind, body: succeed(events.append((sender, kind)))
         self.receiver.on_message = events.append
         self.connect_and_send(request("POST /raft", encode_message(MESSAGE)))
         self.assertEqual([(THEIRS, IS_ETCD_RPC), MESSAGE], events)

@@ -36,7 +36,7 @@ class RaftHTTPTests(test_transport.PeerTransportTests):
 class RaftHTTPResetTests(RaftHTTPTests):
     """A partition resets the connections."""
 
-    resets = True
+    cut_resets_connections = True
 
 
 class AutoTests(RaftHTTPTests):

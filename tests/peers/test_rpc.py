@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.errors import TimeoutError
 from twistedetcd.peers.native import rpc
-from twistedetcd.peers.native.frames import Kind
+from twistedetcd.peers.native.frames import FrameKind
 
 
 class LimitTests(SynchronousTestCase):
@@ -36,7 +36,7 @@ class LimitTests(SynchronousTestCase):
         """The excess gets an error that its sender retries."""
         connection = mock.Mock()
         for kind in (b"top", b"top", b"top", b"renew"):
-            self.rpc.taken(connection, Kind.RPC_REQUEST, bytes(8) + bytes([len(kind)]) + kind)
+            self.rpc.handle_frame(connection, FrameKind.RPC_REQUEST, bytes(8) + bytes([len(kind)]) + kind)
         self.assertEqual(["top", "top", "renew"], self.handled)
         [[frames], _] = connection.send.call_args
         self.assertIn(TimeoutError.message.encode(), b"".join(frames))

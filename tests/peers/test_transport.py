@@ -18,12 +18,12 @@ class PeerTransportTests(PeerTransportKit, SynchronousTestCase):
     """A partition drops data silently, so the transport must detect it by timeout."""
 
     closed_seconds = 0.5
-    resets = False
+    cut_resets_connections = False
 
     def setUp(self) -> None:
         self.clock = SimulatedClock()
         self.network = MemoryNetwork(self.clock)
-        self.network.resets = self.resets
+        self.network.cut_resets_connections = self.cut_resets_connections
         super().setUp()
 
     def tearDown(self) -> None:
@@ -51,10 +51,10 @@ class PeerTransportTests(PeerTransportKit, SynchronousTestCase):
         self.network.stall(member)
 
     def go_on(self, member: int) -> None:
-        self.network.go_on(member)
+        self.network.unstall(member)
 
 
 class ResetTests(PeerTransportTests):
     """A partition resets the connections."""
 
-    resets = True
+    cut_resets_connections = True

@@ -20,7 +20,7 @@ from twistedetcd.protocols.http2.framing import (
     WINDOW_UPDATE,
     EventKind,
     frame,
-    unpack_header,
+    unpack_frame_header,
 )
 from twistedetcd.protocols.http2.hpack import Header, encode
 
@@ -40,7 +40,7 @@ def frames(data: bytes) -> list[Frame]:
     """Split the server's output into frames; no partial frame may remain."""
     found, at = [], 0
     while at < len(data):
-        high, low, kind, flags, stream = unpack_header(data, at)
+        high, low, kind, flags, stream = unpack_frame_header(data, at)
         end = at + 9 + (high << 8 | low)
         assert end <= len(data), "the server sent half a frame"
         found.append(Frame(kind, flags, stream, data[at + 9 : end]))

@@ -128,10 +128,10 @@ class LimitTests(Case):
         for stream in (1, 3, 5):
             self.send_frames(headers(stream, request(WAIT)), data(stream, message(b"x")))
         self.send_frames(headers(7, request(WAIT)), headers(9, request(STREAM)))
-        self.assertEqual(3, self.server.in_progress)
+        self.assertEqual(3, self.server.unary_calls_in_flight)
         self.waiting[0][0].reply(bytes(100_000))
         self.assertIn(1, self.server.http2.streams)
-        self.assertEqual(2, self.server.in_progress)
+        self.assertEqual(2, self.server.unary_calls_in_flight)
 
     steps = st.sampled_from(["open", "message", "large", "half", "end", "reset", "reply", "fail", "expire"])
 
@@ -176,4 +176,4 @@ class LimitTests(Case):
                 else:
                     call.fail(Code.ABORTED, "no")
             if not server.http2.closed and not unsent:
-                self.assertEqual(len(waiting), server.in_progress)
+                self.assertEqual(len(waiting), server.unary_calls_in_flight)

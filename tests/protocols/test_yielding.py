@@ -15,7 +15,7 @@ from twistedetcd.raft.types import Entry, Message, MessageType
 from twistedetcd.testing.clock import SimulatedClock
 from twistedetcd.testing.memorynet import MemoryNetwork
 from twistedetcd.testing.receiver import RecordingReceiver
-from twistedetcd.util.latency import WINDOW_SAMPLES
+from twistedetcd.util.latency import AVERAGE_WINDOW_SAMPLES
 
 
 class CPUYielderTests(SynchronousTestCase):
@@ -38,7 +38,7 @@ class CPUYielderTests(SynchronousTestCase):
         self.assertTrue(all(self.yields(0.9 * SLOW_YIELD_THRESHOLD_SECONDS) for _ in range(1000)))
 
     def test_slow_yield_suspends_yielding_for_a_while(self) -> None:
-        self.assertTrue(self.yields((WINDOW_SAMPLES + 1) * SLOW_YIELD_THRESHOLD_SECONDS))
+        self.assertTrue(self.yields((AVERAGE_WINDOW_SAMPLES + 1) * SLOW_YIELD_THRESHOLD_SECONDS))
         until = self.now + YIELD_PAUSE_SECONDS
         self.assertFalse(self.yields(0.0))
         self.now = until
@@ -46,7 +46,7 @@ class CPUYielderTests(SynchronousTestCase):
 
     def test_sched_yield_is_called_only_in_a_standalone_server(self) -> None:
         for standalone, calls in ((False, 0), (True, 1)):
-            self.patch(yielding, "standalone", standalone)
+            self.patch(yielding, "is_standalone_process", standalone)
             with mock.patch("os.sched_yield") as sched_yield:
                 CPUYielder()()
             self.assertEqual(calls, sched_yield.call_count)

@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.driver import Member, storage_with
 from twistedetcd.raft.errors import LocalMessageError, PeerNotFoundError, ProposalDroppedError
-from twistedetcd.raft.roles import HANDLERS
+from twistedetcd.raft.roles import MESSAGE_HANDLERS_BY_ROLE
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import ConfState, Entry, HardState, Message, MessageType, Role
 
@@ -186,5 +186,5 @@ class IncomingMessageTests(SynchronousTestCase):
 
     def test_every_role_handles_vote_requests_and_storage_responses(self) -> None:
         for role in Role:
-            self.assertIn(MessageType.VOTE, HANDLERS[role])
-            self.assertIn(MessageType.STORAGE_APPEND_RESP, HANDLERS[role])
+            self.assertIn(MessageType.VOTE, MESSAGE_HANDLERS_BY_ROLE[role])
+            self.assertIn(MessageType.STORAGE_APPEND_RESP, MESSAGE_HANDLERS_BY_ROLE[role])

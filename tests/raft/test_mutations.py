@@ -74,7 +74,9 @@ class MutationTests(SynchronousTestCase):
     def patch_handler(self, kind: MessageType, handler: Callable[[Raft, Message], None]) -> None:
         """Replace every role's handler for the message type ``kind``."""
         self.patch(
-            roles, "HANDLERS", {role: {**table, kind: handler} for role, table in roles.HANDLERS.items()}
+            roles,
+            "MESSAGE_HANDLERS_BY_ROLE",
+            {role: {**table, kind: handler} for role, table in roles.MESSAGE_HANDLERS_BY_ROLE.items()},
         )
 
     def test_simulator_detects_voting_twice_in_one_term(self) -> None:
@@ -172,7 +174,7 @@ class MutationTests(SynchronousTestCase):
             pending._confirmed_reads_by_member[member] = pending._registered_read_count
             return pending._confirmed_reads_by_member
 
-        self.patch(ReadIndexQueue, "acknowledge", acknowledge)
+        self.patch(ReadIndexQueue, "record_heartbeat_ack", acknowledge)
         self.assert_caught()
 
     def test_simulator_detects_reads_without_quorum_confirmation(self) -> None:
@@ -180,8 +182,8 @@ class MutationTests(SynchronousTestCase):
         def read_index(raft: Raft, message: Message) -> None:
             reads._respond_to_read(raft, message, raft.log.committed)
 
-        table = {**roles.HANDLERS[Role.LEADER], MessageType.READ_INDEX: read_index}
-        self.patch(roles, "HANDLERS", {**roles.HANDLERS, Role.LEADER: table})
+        table = {**roles.MESSAGE_HANDLERS_BY_ROLE[Role.LEADER], MessageType.READ_INDEX: read_index}
+        self.patch(roles, "MESSAGE_HANDLERS_BY_ROLE", {**roles.MESSAGE_HANDLERS_BY_ROLE, Role.LEADER: table})
         self.assert_caught()
 
     def test_simulator_detects_two_conf_changes_in_flight(self) -> None:

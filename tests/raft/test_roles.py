@@ -6,7 +6,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.raft.roles import HANDLERS
+from twistedetcd.raft.roles import MESSAGE_HANDLERS_BY_ROLE
 from twistedetcd.raft.types import MessageType, Role
 from twistedetcd.testing.roles import table, unheard
 
@@ -29,7 +29,7 @@ class HandlerTableTests(SynchronousTestCase):
     def test_generated_documentation_table_lists_every_raft_message_handler(self) -> None:
         """A star marks the handlers that ignore senders outside the configuration."""
         text = table()
-        cells = sum(len(handlers) for handlers in HANDLERS.values())
+        cells = sum(len(handlers) for handlers in MESSAGE_HANDLERS_BY_ROLE.values())
         self.assertEqual(cells, text.count("`") // 2)
         self.assertIn("| MsgProp | `follower.forward_proposal` | `follower.drop_proposal` |", text)
         self.assertIn("`leader.on_append_response` *", text)
@@ -38,5 +38,5 @@ class HandlerTableTests(SynchronousTestCase):
         self.assertEqual(["MsgStorageAppend", "MsgStorageApply"], unheard())
 
     def test_pre_candidate_ignores_votes_and_candidate_ignores_pre_votes(self) -> None:
-        self.assertNotIn(MessageType.VOTE_RESP, HANDLERS[Role.PRE_CANDIDATE])
-        self.assertNotIn(MessageType.PRE_VOTE_RESP, HANDLERS[Role.CANDIDATE])
+        self.assertNotIn(MessageType.VOTE_RESP, MESSAGE_HANDLERS_BY_ROLE[Role.PRE_CANDIDATE])
+        self.assertNotIn(MessageType.PRE_VOTE_RESP, MESSAGE_HANDLERS_BY_ROLE[Role.CANDIDATE])

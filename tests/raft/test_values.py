@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.driver import no_jitter
 from twistedetcd.raft.changebytes import decode_change, encode_change
-from twistedetcd.raft.confchange import Changer, restore
+from twistedetcd.raft.confchange import ConfChanger, restore
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.describe import describe
 from twistedetcd.raft.errors import ConfChangeError
@@ -16,10 +16,10 @@ from twistedetcd.raft.progress import Inflights, Progress, ProgressState
 from twistedetcd.raft.quorum import (
     INFINITE_INDEX,
     VoteResult,
-    joint_index,
-    joint_vote,
-    majority_index,
-    majority_vote,
+    joint_acked_index,
+    joint_vote_result,
+    majority_acked_index,
+    majority_vote_result,
 )
 from twistedetcd.raft.sizes import encoded_size, entry_size, limit_size
 from twistedetcd.raft.storage import MemoryStorage
@@ -77,14 +77,14 @@ class QuorumTests(SynchronousTestCase):
                 2 * sum(acknowledged.get(voter, 0) >= index for voter in sorted(half)) > len(half) or not half
             )
 
-        index = joint_index(sorted(voters), sorted(outgoing), acknowledged)
+        index = joint_acked_index(sorted(voters), sorted(outgoing), acknowledged)
         if not voters and not outgoing:
             self.assertEqual(INFINITE_INDEX, index)
         else:
             self.assertTrue(has_majority(voters, index) and has_majority(outgoing, index))
             self.assertFalse(has_majority(voters, index + 1) and has_majority(outgoing, index + 1))
             self.assertEqual(
-                index, min(majority_index(sorted(half), acknowledged) for half in (voters, outgoing))
+                index, min(majority_acked_index(sorted(half), acknowledged) for half in (voters, outgoing))
             )
 
     @given(st.sets(ids), st.sets(ids), st.dictionaries(ids, st.booleans()))
@@ -92,16 +92,16 @@ class QuorumTests(SynchronousTestCase):
         self, voters: set[int], outgoing: set[int], votes: dict[int, bool]
     ) -> None:
         missing = sorted((voters | outgoing) - votes.keys())
-        best = joint_vote(sorted(voters), sorted(outgoing), votes | dict.fromkeys(missing, True))
-        worst = joint_vote(sorted(voters), sorted(outgoing), votes | dict.fromkeys(missing, False))
-        result = joint_vote(sorted(voters), sorted(outgoing), votes)
+        best = joint_vote_result(sorted(voters), sorted(outgoing), votes | dict.fromkeys(missing, True))
+        worst = joint_vote_result(sorted(voters), sorted(outgoing), votes | dict.fromkeys(missing, False))
+        result = joint_vote_result(sorted(voters), sorted(outgoing), votes)
         self.assertEqual(result is VoteResult.WON, worst is VoteResult.WON)
         if result is VoteResult.LOST:
             self.assertIs(VoteResult.LOST, best)
 
     def test_empty_voter_set_wins_votes_and_never_limits_commit(self) -> None:
-        self.assertIs(VoteResult.WON, majority_vote([], {}))
-        self.assertEqual(INFINITE_INDEX, majority_index([], {}))
+        self.assertIs(VoteResult.WON, majority_vote_result([], {}))
+        self.assertEqual(INFINITE_INDEX, majority_acked_index([], {}))
 
 
 class ProgressTests(SynchronousTestCase):
@@ -162,7 +162,7 @@ class ConfChangeTests(SynchronousTestCase):
         configuration, members = restore(ConfState((1,)), 1, Inflights(1))
         for transition, changes in proposals:
             before = configuration
-            changer = Changer(configuration, members, 1, Inflights(1))
+            changer = ConfChanger(configuration, members, 1, Inflights(1))
             try:
                 changer.change(ConfChangeV2(transition, changes))
             except ConfChangeError:

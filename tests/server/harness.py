@@ -22,10 +22,10 @@ from twistedetcd.errors import Code
 from twistedetcd.interfaces import IWAL, Batch, Recovered
 from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.pb import rpc_pb2
-from twistedetcd.peers.choice import NoPeers
+from twistedetcd.peers.choice import NullPeerTransport
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import Entry, HardState
-from twistedetcd.server.consensus.intake import AdmissionConditions, Intake
+from twistedetcd.server.consensus.intake import AdmissionConditions, RequestIntake
 from twistedetcd.server.consensus.proposals import Proposals
 from twistedetcd.server.consensus.readindex import ReadIndex
 from twistedetcd.server.request_latency import SlowRequestLog
@@ -53,18 +53,18 @@ CONFIG = parse(
 )
 
 
-def idle_intake(raft: RawNode) -> Intake:
+def idle_intake(raft: RawNode) -> RequestIntake:
     """Return an intake without limits, for tests of a bare `RaftNode`."""
     conditions = AdmissionConditions(
         quota=None,
         auth=None,
-        refusals=None,
+        overload_rejections=None,
         is_learner=bool,
         is_overloaded=bool,
         deadline=float,
     )
     reads = ReadIndex(0, raft.read_index, float, SlowRequestLog(TIMEOUT_SECONDS))
-    return Intake(Proposals(raft), reads, RequestEncoder(0), conditions, lambda: None)
+    return RequestIntake(Proposals(raft), reads, RequestEncoder(0), conditions, lambda: None)
 
 
 @implementer(IWAL)
@@ -86,7 +86,7 @@ class HeldWAL(MemoryWAL):
         """Return the WAL that a restart would read: the durable saves, without the held one."""
         wal = cls()
         wal.entries, wal.hard_state = list(killed.entries), killed.hard_state
-        wal.saves = list(killed.saves)
+        wal.save_calls = list(killed.save_calls)
         return wal
 
     def read_all(self) -> Recovered:
@@ -241,7 +241,7 @@ class MemberHarness:
             initial_cluster_of=lambda config: JoinInfo(MEMBER, (MEMBER,), CLUSTER_ID),
             LEASE_CHECKPOINT_SECONDS=checkpoint_seconds,
         ):
-            self._assemble(config, files, lambda directory: backend, None, life=len(wal.saves))
+            self._assemble(config, files, lambda directory: backend, None, life=len(wal.save_calls))
 
     def _assemble(self, config, files, open_backend, log_options, life):
         """Build the member; ``life`` makes its request ids differ from those before a restart."""
@@ -259,7 +259,7 @@ class MemberHarness:
             run_in_worker=self.worker,
             randrange=lambda limit: life << 20 if limit == FIRST_REQUEST_ID_LIMIT else 0,
             jitter=lambda: 0.0,
-            transport=NoPeers(),
+            transport=NullPeerTransport(),
             on_failure=self.failures.append,
         )
         self.assembly = assembly = MemberAssembly(config, host, self.closers)

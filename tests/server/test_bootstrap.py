@@ -23,8 +23,8 @@ from twistedetcd.raft.types import (
 from twistedetcd.server.bootstrap import (
     ConsistentIndex,
     check_advertised_urls,
-    check_identity,
-    is_member,
+    check_backend_lists_member,
+    is_member_at_index,
     new_raft,
     restore_raft,
 )
@@ -90,10 +90,10 @@ class IdentityTests(SynchronousTestCase):
 
     def test_id_is_a_member_from_the_entry_that_adds_it_until_the_entry_that_removes_it(self) -> None:
         begin = Snapshot(7, 1, ConfState(voters=(1,), learners=(2,)))
-        found = [is_member(5, begin, self.log, index) for index in (7, 8, 9, 10, 11)]
+        found = [is_member_at_index(5, begin, self.log, index) for index in (7, 8, 9, 10, 11)]
         self.assertEqual([False, True, True, False, False], found)
-        self.assertEqual([True, True], [is_member(n, begin, self.log, 11) for n in (1, 2)])
-        self.assertFalse(is_member(1, Snapshot(), [], 0))
+        self.assertEqual([True, True], [is_member_at_index(n, begin, self.log, 11) for n in (1, 2)])
+        self.assertFalse(is_member_at_index(1, Snapshot(), [], 0))
 
     def test_advertising_another_members_peer_urls_is_rejected(self) -> None:
         cluster = Cluster(WriteBuffer(MemoryBackend()))
@@ -110,5 +110,5 @@ class IdentityTests(SynchronousTestCase):
         cluster.apply(ConfChange(0, ADD, 1, ONE.to_json()))
         cluster.apply(ConfChange(0, ADD, 2, TWO.to_json()))
         cluster.apply(ConfChange(0, REMOVE, 2))
-        check_identity(cluster, 1)
-        self.assertRaises(MemberRemovedError, check_identity, cluster, 2)
+        check_backend_lists_member(cluster, 1)
+        self.assertRaises(MemberRemovedError, check_backend_lists_member, cluster, 2)

@@ -12,7 +12,7 @@ from twistedetcd.errors import BackendError, Code, RequestTooLargeError, Stopped
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, PutResponse
 from twistedetcd.raft.types import EntryType
 from twistedetcd.server.consensus.intake import PROPOSALS_MAX
-from twistedetcd.server.consensus.log_trimmer import COMPACT_EVERY
+from twistedetcd.server.consensus.log_trimmer import TRIM_INTERVAL_ENTRIES
 from twistedetcd.server.member import DEADLINE_SWEEP_SECONDS
 
 STOPPED = (Code.UNAVAILABLE, "etcdserver: server stopped")
@@ -38,18 +38,18 @@ class SavingTests(SynchronousTestCase):
         self.running = MemberHarness().start()
         self.successResultOf(self.running.ready)
         self.wal = self.running.wal
-        self.wal.saves.clear()
+        self.wal.save_calls.clear()
 
     def test_requests_of_one_reactor_turn_share_one_wal_save(self) -> None:
         clients = [self.running.put(b"%d" % number) for number in range(3)]
-        self.assertEqual([], self.wal.saves)
+        self.assertEqual([], self.wal.save_calls)
         self.running.end_turn()
         self.assertEqual([True] * 3, self.running.done(*clients))
         self.assertEqual([[b"0", b"1", b"2"]], self.puts_saved())
 
     def puts_saved(self) -> list[list[bytes]]:
         """The keys put by each save that has any."""
-        return [found for found in put_keys(self.wal.saves) if found]
+        return [found for found in put_keys(self.wal.save_calls) if found]
 
     def test_write_is_neither_acknowledged_nor_visible_before_its_save(self) -> None:
         self.wal.holding = True
@@ -238,11 +238,11 @@ class FailureTests(SynchronousTestCase):
         self.assertEqual(1, len(self.flushLoggedErrors(MemoryError)))
 
     def test_single_member_keeps_few_applied_entries_in_memory(self) -> None:
-        for _ in range(3 * COMPACT_EVERY):
+        for _ in range(3 * TRIM_INTERVAL_ENTRIES):
             self.running.put(b"1")
             self.running.end_turn()
         storage = self.running.member.node._storage
-        self.assertLessEqual(storage.last_index() - storage.first_index(), COMPACT_EVERY + 1)
+        self.assertLessEqual(storage.last_index() - storage.first_index(), TRIM_INTERVAL_ENTRIES + 1)
 
     def test_stop_after_a_failure_waits_for_the_backend_commit_in_flight(self) -> None:
         self.running.writer.holding = True

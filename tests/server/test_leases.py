@@ -32,7 +32,7 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnRequest,
 )
 from twistedetcd.server import leases as leases_module
-from twistedetcd.server.leases import EXPIRED_PER_POLL_MAX, EXPIRY_POLL_SECONDS, REVOKES_IN_FLIGHT_MAX
+from twistedetcd.server.leases import EXPIRED_LEASES_PER_POLL_MAX, EXPIRY_POLL_SECONDS, REVOKES_IN_FLIGHT_MAX
 from twistedetcd.util.work import SLICE_KEYS, run_to_completion
 
 EXPIRY_SLACK_SECONDS = EXPIRY_POLL_SECONDS + 0.02  # one poll and a turn or two
@@ -151,7 +151,7 @@ class ExpiryTests(LeaseCase):
         self.assertEqual((0, False), (renewal.outcome, self.has_key(b"k")))
 
     def test_number_of_leases_expired_per_poll_is_limited(self) -> None:
-        for lease_id in range(1, 3 * EXPIRED_PER_POLL_MAX + 1):
+        for lease_id in range(1, 3 * EXPIRED_LEASES_PER_POLL_MAX + 1):
             self.running.propose(kinds.LEASE_GRANT, LeaseGrantRequest(ID=lease_id, TTL=5))
         self.running.pump(4.99)
         left = [len(self.lease_ids())]
@@ -160,7 +160,14 @@ class ExpiryTests(LeaseCase):
             left.append(len(self.lease_ids()))
             self.assertLessEqual(self.revokes_in_flight(), REVOKES_IN_FLIGHT_MAX)
         self.assertEqual(
-            [3 * EXPIRED_PER_POLL_MAX, 2 * EXPIRED_PER_POLL_MAX, EXPIRED_PER_POLL_MAX, 0, 0], left
+            [
+                3 * EXPIRED_LEASES_PER_POLL_MAX,
+                2 * EXPIRED_LEASES_PER_POLL_MAX,
+                EXPIRED_LEASES_PER_POLL_MAX,
+                0,
+                0,
+            ],
+            left,
         )
 
     def test_revokes_in_flight_are_limited_while_the_wal_is_slow(self) -> None:

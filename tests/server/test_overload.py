@@ -25,7 +25,7 @@ class OverloadTests(SynchronousTestCase):
         with capturedLogs() as events:
             for _ in range(3):
                 self.assertRaises(TooManyRequestsError, self.running.put, b"d")
-        self.assertEqual({"writes": 3}, self.running.member.refusals.counts)
+        self.assertEqual({"writes": 3}, self.running.member.overload_rejections.counts)
         self.assertEqual(1, len([event for event in events if "limit on writes" in formatEvent(event)]))
 
     def test_compaction_alarms_and_revocations_overtake_the_waiting_writes(self):
@@ -41,7 +41,7 @@ class OverloadTests(SynchronousTestCase):
     def test_writes_that_wait_for_a_stalled_wal_are_bounded_in_bytes(self):
         running = self.running
         self.patch(intake, "PROPOSALS_MAX", 5000)
-        self.patch(intake, "WAITING_BYTES_MAX", 1000)
+        self.patch(intake, "QUEUED_PROPOSAL_BYTES_MAX", 1000)
         self.patch(type(running.pending), "is_full", False)
         running.wal.holding = True
         running.end_turn()

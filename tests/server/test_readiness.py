@@ -8,7 +8,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.errors import StoppedError
-from twistedetcd.server.readiness import FIRST_WARNING_SECONDS, Readiness
+from twistedetcd.server.readiness import NOT_READY_WARNING_DELAY_SECONDS, Readiness
 
 
 class ReadinessTests(SynchronousTestCase):
@@ -25,10 +25,10 @@ class ReadinessTests(SynchronousTestCase):
         return [event["reason"] for event in events if "reason" in event]
 
     def test_current_reason_for_not_being_ready_is_logged_with_backoff(self) -> None:
-        self.assertEqual([], self.logged_reasons(FIRST_WARNING_SECONDS - 1))
+        self.assertEqual([], self.logged_reasons(NOT_READY_WARNING_DELAY_SECONDS - 1))
         self.assertEqual(["it knows no leader"], self.logged_reasons(1))
         self.reason = "its name is not in the log yet"
-        self.assertEqual([], self.logged_reasons(2 * FIRST_WARNING_SECONDS - 1))
+        self.assertEqual([], self.logged_reasons(2 * NOT_READY_WARNING_DELAY_SECONDS - 1))
         self.assertEqual(["its name is not in the log yet"], self.logged_reasons(1))
         self.readiness.check()
         self.assertNoResult(self.ready)
@@ -39,7 +39,7 @@ class ReadinessTests(SynchronousTestCase):
         self.successResultOf(self.ready)
         self.reason = "it knows no leader"
         self.readiness.check()
-        self.assertEqual([], self.logged_reasons(10 * FIRST_WARNING_SECONDS))
+        self.assertEqual([], self.logged_reasons(10 * NOT_READY_WARNING_DELAY_SECONDS))
 
     def test_stop_before_ready_fails_the_deferred_and_cancels_the_timer(self) -> None:
         self.readiness.fail(Failure(StoppedError()))

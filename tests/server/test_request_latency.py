@@ -52,7 +52,7 @@ class SlowRequestLogTests(SynchronousTestCase):
     def test_requests_within_the_warning_duration_are_not_logged(self) -> None:
         """See ``--warning-unary-request-duration``."""
         self.assertEqual([], self.logged_lines(0.15))
-        self.running.member.slow_log.threshold_seconds = 1.0
+        self.running.member.slow_request_log.threshold_seconds = 1.0
         self.assertEqual([], self.logged_lines(0.6))
         self.assertEqual(1, len(self.logged_lines(1.2)))
 

@@ -25,7 +25,7 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnRequest,
 )
 from twistedetcd.raft.types import Entry
-from twistedetcd.server.bootstrap import ConsistentIndex, check_identity, check_wal_covers_backend
+from twistedetcd.server.bootstrap import ConsistentIndex, check_backend_lists_member, check_wal_covers_backend
 from twistedetcd.server.scheduler import CompactionQueue, Scheduler
 from twistedetcd.util.work import run_to_completion
 
@@ -169,11 +169,11 @@ class WALMatchesBackendTests(SynchronousTestCase):
 
     def test_member_id_in_the_wal_must_be_listed_in_the_backend_unless_that_is_empty(self) -> None:
         running = MemberHarness()
-        check_identity(running.member.cluster, 9)
+        check_backend_lists_member(running.member.cluster, 9)
         running.start()
-        check_identity(running.member.cluster, 7)
+        check_backend_lists_member(running.member.cluster, 7)
         with self.assertRaisesRegex(MemberError, "the WAL belongs to member 9, which"):
-            check_identity(running.member.cluster, 9)
+            check_backend_lists_member(running.member.cluster, 9)
 
 
 class StopTests(SynchronousTestCase):

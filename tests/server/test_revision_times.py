@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd.files.journal import Journal
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.server import revision_times
-from twistedetcd.server.revision_times import JOURNAL_RECORD, RevisionTimes
+from twistedetcd.server.revision_times import JOURNAL_RECORD_STRUCT, RevisionTimes
 
 
 class RevisionTimesTests(SynchronousTestCase):
@@ -18,7 +18,7 @@ class RevisionTimesTests(SynchronousTestCase):
         self.restart()
 
     def restart(self):
-        journal = Journal(LocalFiles(), str(self.path), JOURNAL_RECORD.size, 64)
+        journal = Journal(LocalFiles(), str(self.path), JOURNAL_RECORD_STRUCT.size, 64)
         self.times = RevisionTimes(
             lambda: self.now,
             lambda: self.revision,
@@ -60,7 +60,7 @@ class RevisionTimesTests(SynchronousTestCase):
             self.restart()
 
     def test_oldest_revision_times_are_dropped_from_memory_and_disk(self):
-        self.patch(revision_times, "ENTRIES_MAX", 64)
+        self.patch(revision_times, "INDEXED_REVISIONS_MAX", 64)
         self.observe(*((n, n) for n in range(1, 500)))
         self.restart()
         self.assertEqual([0, 450], self.seconds(430, 450))

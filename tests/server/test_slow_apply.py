@@ -209,7 +209,7 @@ class DeleteTests(SlowApplyCase):
         self.fill_queue("PROPOSALS_MAX", 3)
 
     def test_requests_beyond_the_queue_byte_limit_are_rejected(self) -> None:
-        self.fill_queue("WAITING_BYTES_MAX", 300)
+        self.fill_queue("QUEUED_PROPOSAL_BYTES_MAX", 300)
 
     def fill_queue(self, limit: str, value: int) -> None:
         self.delete_half()

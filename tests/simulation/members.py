@@ -50,8 +50,8 @@ class MembershipScenario(ClusterScenario):
 
     def assembly(self, machine: Machine) -> MemberAssembly:
         """Return the components that run on a machine."""
-        assert machine.life is not None and machine.life.assembly is not None, f"{machine} does not run"
-        return machine.life.assembly
+        assert machine.process is not None and machine.process.assembly is not None, f"{machine} does not run"
+        return machine.process.assembly
 
     def node(self, machine: Machine) -> RaftNode:
         return self.assembly(machine).member.node
@@ -73,7 +73,7 @@ class MembershipScenario(ClusterScenario):
 
     def is_leader(self, machine: Machine) -> bool:
         """Return whether the member believes that it is the leader."""
-        return machine.serves and self.node(machine).raft.role is Role.LEADER
+        return machine.is_serving and self.node(machine).raft.role is Role.LEADER
 
     def run_for(self, seconds: float) -> None:
         """Advance the simulated clock."""
@@ -97,13 +97,13 @@ class MembershipScenario(ClusterScenario):
 
     def crash_and_hold(self, machine: Machine, chance: float | None = 1.0) -> None:
         """Crash a machine and prevent its automatic restart."""
-        machine.held = True
+        machine.is_restart_disabled = True
         machine.crash(chance)
 
     def resume_members(self, *machines: Machine) -> None:
         """Let held machines restart, and wait until all members serve."""
         for machine in machines:
-            machine.held = False
+            machine.is_restart_disabled = False
         self.wait_until_serving()
 
     def isolate(self, *machines: Machine, ways: str = "both") -> None:

@@ -288,12 +288,12 @@ class InitialCorruptionCheckTests(CorruptionScenario):
         self.request_ok(pb.PutRequest(key=b"a", value=b"good"))
         corrupted, good = self.followers
         self.corrupt_value(corrupted)
-        corrupted.excused = "its store was spoilt"
+        corrupted.expected_failure_reason = "its store was spoilt"
         for machine in (good, corrupted):
             machine.kill()
             self.run_for(8.0)
-        self.assertTrue(good.serves)
-        self.assertFalse(corrupted.serves)
+        self.assertTrue(good.is_serving)
+        self.assertFalse(corrupted.is_serving)
         self.crash_and_hold(corrupted)
         self.world.problems.clear()
         self.request_ok(pb.PutRequest(key=b"k"))

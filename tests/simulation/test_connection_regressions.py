@@ -31,12 +31,12 @@ class ConnectedScenario(MembershipScenario):
     def stop_members(self, *machines: Machine, killed: bool = False) -> None:
         """Stop or kill members, and advance the clock only briefly."""
         for machine in machines:
-            machine.held = True
+            machine.is_restart_disabled = True
             if killed:
                 machine.kill()
             else:
                 machine.stop()
-        self.wait_until(lambda: all(machine.life is None for machine in machines))
+        self.wait_until(lambda: all(machine.process is None for machine in machines))
         self.run_for(MOMENT_SECONDS)
 
     def assert_unhealthy(self, number: int, machine: Machine) -> None:
@@ -81,7 +81,7 @@ class ThreeMemberTests(ConnectedScenario):
 
     def test_stopping_member_does_not_count_towards_quorum_for_a_removal(self) -> None:
         one, other = self.followers
-        self.assembly(one).member.clustering.peers.leave()
+        self.assembly(one).member.clustering.peers.announce_shutdown()
         self.run_for(MOMENT_SECONDS)
         for machine in (self.leader, other, one):
             self.assert_unhealthy(other.member_id, machine)
@@ -89,7 +89,7 @@ class ThreeMemberTests(ConnectedScenario):
 
     def test_member_that_announced_its_stop_counts_again_after_restart(self) -> None:
         one, other = self.followers
-        self.assembly(one).member.clustering.peers.leave()
+        self.assembly(one).member.clustering.peers.announce_shutdown()
         self.stop_members(one)
         self.resume_members(one)
         self.run_for(STABLE_CONNECTION_SECONDS + 1.0)
@@ -107,7 +107,7 @@ class ThreeMemberTests(ConnectedScenario):
 
     def test_forwarded_writes_apply_once_while_the_leader_stops(self) -> None:
         others = self.followers
-        self.leader.held = True
+        self.leader.is_restart_disabled = True
         self.leader.stop()
         done = self.put_burst(*others)
         self.assertEqual(done + 1, self.request_and_wait(RangeRequest(key=b"0"), others[0]).header.revision)
@@ -149,7 +149,7 @@ class ThreeMemberTests(ConnectedScenario):
         self.stop_members(one)
         term = self.node(last).raft.term
         last.stop()
-        self.wait_until(lambda: last.life is None or last.life.dead, 0.5)
+        self.wait_until(lambda: last.process is None or last.process.has_exited, 0.5)
         self.assertTrue(self.is_leader(other))
         self.assertEqual(term + 1, self.node(other).raft.term)
 

@@ -5,7 +5,7 @@ from twisted.internet.defer import Deferred, succeed
 from tests.apply.test_etcd_hazards import delete, put, read, txn
 from tests.simulation.members import MembershipScenario
 from twistedetcd.apply import request as kinds
-from twistedetcd.apply.etcd_hazards import hazard_of
+from twistedetcd.apply.etcd_hazards import etcd_hazard_of_entry
 from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest
 from twistedetcd.pb.rpc_pb2 import (
     CompactionRequest,
@@ -163,7 +163,7 @@ class TransactionGuardTests(MixedClusterScenario):
         self.assertEqual(1, len(self.kv_hashes()))
         self.assertIn(MessageType.SNAP, {message.type for message in received})
         entries = [entry for message in received for entry in message.entries if entry.data]
-        self.assertEqual([], [entry for entry in entries if hazard_of(entry.data)])
+        self.assertEqual([], [entry for entry in entries if etcd_hazard_of_entry(entry.data)])
 
     def test_appended_entry_that_would_crash_etcd_commits_and_reaches_etcd_only_by_snapshot(self):
         outcome, received = self.append_uncommitted_crash()
@@ -264,7 +264,7 @@ class CorrectedHashTests(MixedClusterScenario):
             [own.hash, own.hash_of_older_releases], [HashKVResponse.FromString(one).hash for one in responses]
         )
         etcd.rpc_handlers[HASH_KV_RPC] = etcd.rpc_handlers[ETCD_HASH_KV_RPC]
-        checked = Deferred.fromCoroutine(leader.corruption.check())
+        checked = Deferred.fromCoroutine(leader.corruption_checker.check())
         self.run_for(1)
         self.assertEqual((True, []), (self.successResultOf(checked), list(leader.alarms.active())))
         self.assertEqual(own.hash, self.request_and_wait(HashKVRequest(), self.leader).hash)

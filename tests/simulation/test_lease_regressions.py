@@ -75,17 +75,17 @@ class LeaseScenario(MembershipScenario):
                 assert packet.message is not None
                 sent.update(kinds.decode(entry.data).kind for entry in packet.message.entries)
 
-        self.world.network.look = look
+        self.world.network.packet_trace_hook = look
         return sent
 
     def transfer_with_pending_proposal(self, to: Machine, wanted: Callable[[], bool]) -> None:
         """Transfer leadership, delaying it until the old leader has a proposal pending."""
         hold = self.world.network.hold(is_message(MessageType.TIMEOUT_NOW))
         deposed = self.leader
-        while not (hold.held and wanted()):
+        while not (hold.held_packets and wanted()):
             hold.drop()  # Raft cancels the transfer after an election timeout
             self.assembly(deposed).member.clustering.move_leader(to.member_id).addErrback(lambda _: None)
-            self.cluster.wait_until(lambda: bool(hold.held) and wanted(), 0.9)
+            self.cluster.wait_until(lambda: bool(hold.held_packets) and wanted(), 0.9)
         hold.end()
         self.wait_until(lambda: self.cluster.leader() is to)
 

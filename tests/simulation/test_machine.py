@@ -73,23 +73,23 @@ class MachineTests(ClusterScenario):
         for number, chance in enumerate((0.0, 0.5, 1.0, None)):
             self.put(b"%d" % number)
             self.machine.crash(chance)
-            self.assertFalse(self.machine.serves)
+            self.assertFalse(self.machine.is_serving)
             self.wait_until_serving()
         self.assertEqual([b"0", b"1", b"2", b"3"], self.keys())
-        self.assertEqual(5, self.machine.lives)
+        self.assertEqual(5, self.machine.start_count)
 
     def test_scheduled_power_cut_can_be_cancelled(self) -> None:
         self.machine.cut_power_after(0)
-        self.machine.keep_power()
+        self.machine.cancel_power_cut()
         self.put(b"a")
-        self.assertEqual(1, self.machine.lives)
+        self.assertEqual(1, self.machine.start_count)
 
     def test_write_unsynced_at_power_loss_is_not_acknowledged(self) -> None:
         self.machine.slow_disk(10_000.0)
         outcome = self.send_request(PutRequest(key=b"a"))
         self.world.clock.advance(0.1)
         self.machine.crash(0.0)
-        self.machine.mend_disk()
+        self.machine.clear_disk_faults()
         self.wait_until_serving()
         self.assertIsInstance(outcome[0], Unknown)
         self.assertIn(self.keys(), ([], [b"a"]))
@@ -106,7 +106,7 @@ class MachineTests(ClusterScenario):
     def test_stopped_member_restarts_with_its_data(self) -> None:
         self.put(b"a")
         self.machine.stop()
-        self.assertTrue(self.cluster.wait_until(lambda: self.machine.lives == 2, 10.0))
+        self.assertTrue(self.cluster.wait_until(lambda: self.machine.start_count == 2, 10.0))
         self.wait_until_serving()
         self.assertEqual([b"a"], self.keys())
 
@@ -122,11 +122,11 @@ class MachineTests(ClusterScenario):
     def test_power_cut_during_any_disk_change_keeps_acknowledged_writes(self) -> None:
         for changes in range(12):
             self.machine.cut_power_after(changes, only_syncs=changes % 2 == 0)
-            lives = self.machine.lives
+            lives = self.machine.start_count
             for number in range(50):
                 self.send_request(PutRequest(key=b"%d-%d" % (changes, number)))
                 self.world.clock.advance(0.05)
-            self.assertGreater(self.machine.lives, lives)
+            self.assertGreater(self.machine.start_count, lives)
             self.wait_until_serving()
         acknowledged = {o.request.key for o in self.record.operations if isinstance(o.outcome, PutResponse)}
         self.assertLessEqual(acknowledged, set(self.keys()))
@@ -145,9 +145,9 @@ class MachineTests(ClusterScenario):
         self.put(b"a")
         self.machine.fill_disk(100)
         outcome = self.send_request(PutRequest(key=b"b", value=bytes(100_000)))
-        self.assertTrue(self.cluster.wait_until(lambda: not self.machine.serves, 10.0))
+        self.assertTrue(self.cluster.wait_until(lambda: not self.machine.is_serving, 10.0))
         self.world.clock.advance(3.0)
-        self.machine.mend_disk()
+        self.machine.clear_disk_faults()
         self.wait_until_serving()
         self.assertNotIsInstance(outcome[0], PutResponse)
         self.assertEqual(b"a", self.keys()[0])
@@ -156,13 +156,13 @@ class MachineTests(ClusterScenario):
         self.put(b"a")
         self.machine.break_disk()
         self.assertNotIsInstance(self.request_and_wait(PutRequest(key=b"b")), PutResponse)
-        self.machine.mend_disk()
+        self.machine.clear_disk_faults()
         self.wait_until_serving()
         self.assertEqual(b"a", self.keys()[0])
 
     def test_suspending_a_machine_postpones_its_timers_by_the_time_suspended(self) -> None:
-        assert self.machine.life is not None
-        clock, called = self.machine.life.clock, list[float]()
+        assert self.machine.process is not None
+        clock, called = self.machine.process.clock, list[float]()
         clock.callLater(1.0, lambda: called.append(self.world.clock.seconds()))
         began = self.world.clock.seconds()
         self.machine.suspend()
@@ -179,8 +179,8 @@ class MachineTests(ClusterScenario):
         for _ in range(2):
             self.machine.kill()
             self.wait_until_serving()
-            assert self.machine.life is not None and self.machine.life.assembly is not None
-            ids.add(self.machine.life.assembly.member.new_id() // 1_000_000)
+            assert self.machine.process is not None and self.machine.process.assembly is not None
+            ids.add(self.machine.process.assembly.member.new_request_id() // 1_000_000)
         self.assertEqual(2, len(ids))
 
 
@@ -204,7 +204,7 @@ class ClusterTests(ClusterScenario):
         self.put(b"a")
         leader = self.cluster.leader()
         assert leader is not None
-        leader.held = True
+        leader.is_restart_disabled = True
         leader.crash(0.0)
         self.assertTrue(self.cluster.wait_until(lambda: self.cluster.leader() is not None, 20.0))
         self.assertEqual([b"a"], self.keys(self.cluster.leader()))
@@ -225,17 +225,17 @@ class ClusterTests(ClusterScenario):
 
     def test_member_that_was_down_for_long_catches_up_by_snapshot(self) -> None:
         images: list[int] = []
-        self.world.network.look = lambda packet, what: (
+        self.world.network.packet_trace_hook = lambda packet, what: (
             images.append(packet.sender) if packet.kind == "image taken" else None
         )
         away = self.follower()
-        away.held = True
+        away.is_restart_disabled = True
         away.crash()
         for number in range(300):
             self.send_request(PutRequest(key=b"%03d" % number, value=bytes(100)), self.cluster.leader())
             self.world.clock.advance(0.01)
         self.world.clock.advance(2.0)
-        away.held = False
+        away.is_restart_disabled = False
         self.wait_until_serving()
         self.assertEqual(300, len(self.keys(away)))
         self.assertEqual([away.member_id], images)

@@ -130,10 +130,10 @@ class MembershipViewTests(MembershipScenario):
                 for machine in self.cluster.machines:
                     self.assertEqual([(kept, [])] * 4, self.membership_views(machine))
         # The removed member stops again if it is restarted.
-        self.assertTrue(gone.told_removed)
+        self.assertTrue(gone.stopped_after_removal)
         gone.start()
         self.run_for(5.0)
-        self.assertIsNone(gone.life)
+        self.assertIsNone(gone.process)
 
 
 class ForceNewClusterTests(MembershipScenario):
@@ -156,10 +156,10 @@ class ForceNewClusterTests(MembershipScenario):
             self.wait_until_serving()
         self.assert_membership_agrees([survivor.member_id])
         for other in others:
-            other.excused = "it was removed"
+            other.expected_failure_reason = "it was removed"
             other.start()
             self.run_for(5.0)
-            self.assertFalse(other.serves, "it is no member any more")
+            self.assertFalse(other.is_serving, "it is no member any more")
         self.assertEqual([survivor.member_id], [one.ID for one in self.member_list().members])
 
     def add_learner_and_remove_follower(self) -> Machine:
@@ -213,7 +213,7 @@ class MembershipChangeTests(MembershipScenario):
         away = self.followers[0]
         self.crash_and_hold(away)
         new = self.machine_for(self.add())
-        self.wait_until(lambda: new.serves)
+        self.wait_until(lambda: new.is_serving)
         self.move_leader(new)
         self.write_keys(3, new)
         self.resume_members(away)
@@ -301,7 +301,7 @@ class MembershipChangeTests(MembershipScenario):
         self.run_for(6.0)
         leader = self.leader
         self.remove(leader)
-        self.wait_until(lambda: self.cluster.leader() is not None and leader.life is None)
+        self.wait_until(lambda: self.cluster.leader() is not None and leader.process is None)
         self.assert_put_succeeds(self.leader)
         self.assert_membership_agrees([machine.member_id for machine in self.cluster.machines])
         self.assertEqual(1, len(self.kv_hashes()))
@@ -341,7 +341,7 @@ class MemberIdentityTests(MembershipScenario):
         before = self.node(one).raft.status()
         responses: list[Packet] = []
         is_append_response = is_message(MessageType.APP_RESP)
-        self.world.network.look = lambda packet, what: (
+        self.world.network.packet_trace_hook = lambda packet, what: (
             responses.append(packet)
             if packet.sender == one.member_id and is_append_response(packet)
             else None
@@ -351,17 +351,17 @@ class MemberIdentityTests(MembershipScenario):
         message = Message(MessageType.APP, other.member_id, sender, term, term, index, (entry,), index)
         packet = Packet(sender, one.member_id, Lane.BULK, "message", encode_message(message))
         packet = packet._replace(cluster=self.assembly(one).member.cluster_id)
-        self.world.network.carry(packet)
+        self.world.network.send_bypassing_holds(packet)
         self.run_for(0.05)
         after = self.node(one).raft.status()
         self.assertEqual((before.last_index, before.hard_state), (after.last_index, after.hard_state))
         self.assertEqual([], responses)
         # A correctly addressed message gets a response.
         message = message._replace(to=one.member_id, entries=())
-        self.world.network.carry(packet._replace(body=encode_message(message)))
+        self.world.network.send_bypassing_holds(packet._replace(body=encode_message(message)))
         self.run_for(0.05)
         self.assertEqual(1, len(responses))
-        self.world.network.look = None
+        self.world.network.packet_trace_hook = None
 
     def test_acknowledgement_from_a_non_member_commits_nothing(self) -> None:
         leader = self.leader
@@ -385,11 +385,11 @@ class MemberIdentityTests(MembershipScenario):
         for _ in range(2):
             self.crash_and_hold(wiped)
             wiped.files = SimulatedFiles(self.world.random("new disk"))
-            wiped.excused = "its disk was wiped"
+            wiped.expected_failure_reason = "its disk was wiped"
             wiped.start()
-            wiped.excused = "its disk was wiped"
+            wiped.expected_failure_reason = "its disk was wiped"
             self.run_for(3.0)
-            self.assertIsNone(wiped.life)
+            self.assertIsNone(wiped.process)
             assert self.world.transcript is not None
             [why] = [line for line in self.world.transcript.lines if "has stopped: " in line][-1:]
             self.assertIn("past the last index 3: log lost or damaged?  If so, remove this member", why)
@@ -412,9 +412,9 @@ class MemberIdentityTests(MembershipScenario):
                 commit_indexes.append(message.commit)
                 self.assertLessEqual(message.commit, progress.match)
 
-        self.world.network.look = look
+        self.world.network.packet_trace_hook = look
         self.run_for(1.0)
         self.assertGreater(len(commit_indexes), 5)
         self.assertLess(max(commit_indexes), self.commit_index(self.leader))
         self.resume_members(lagging)
-        self.world.network.look = None
+        self.world.network.packet_trace_hook = None

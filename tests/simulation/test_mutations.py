@@ -26,7 +26,7 @@ from twistedetcd.raft.types import NO_MEMBER, ConfChange, ConfChangeType, ConfSt
 from twistedetcd.schema import KEY
 from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.bootstrap import ConsistentIndex
-from twistedetcd.server.consensus.intake import Intake
+from twistedetcd.server.consensus.intake import RequestIntake
 from twistedetcd.server.lease_changes import UnappliedLeaseChanges
 from twistedetcd.server.leases import Leases
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
@@ -185,7 +185,9 @@ class MutationTests(SynchronousTestCase):
         self.assert_caught()
 
     def test_detects_linearizable_read_served_from_local_state(self) -> None:
-        self.patch(Intake, "read", lambda member, execute, call, request, _=False: execute(call, request))
+        self.patch(
+            RequestIntake, "read", lambda member, execute, call, request, _=False: execute(call, request)
+        )
         self.assert_caught()
 
     def test_detects_revision_decreasing_after_restart(self) -> None:

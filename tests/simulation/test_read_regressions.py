@@ -29,7 +29,7 @@ class SingleMemberTests(MembershipScenario):
             self.run_for(0.5)
             self.assertEqual([], outcome)
             self.machine.crash(0.0)
-            self.machine.mend_disk()
+            self.machine.clear_disk_faults()
             self.wait_until_serving()
             self.assertNotIsInstance(outcome[0], PutResponse)
         acknowledged = {b"acknowledged %d" % number for number in range(5)}
@@ -209,7 +209,7 @@ class SlowDiskTests(MembershipScenario):
     def test_leader_keeps_sending_heartbeats_during_slow_syncs(self) -> None:
         self.assert_put_succeeds(b"a")
         leader, term = self.leader, self.cluster.term
-        leader.files.seconds = lambda what, path: 0.8 if what.startswith("sync") else 0.0
+        leader.files.operation_latency = lambda what, path: 0.8 if what.startswith("sync") else 0.0
         heartbeat_times = [self.world.clock.seconds()]
         is_heartbeat = is_message(MessageType.HEARTBEAT)
 
@@ -217,7 +217,7 @@ class SlowDiskTests(MembershipScenario):
             if packet.sender == leader.member_id and is_heartbeat(packet):
                 heartbeat_times.append(self.world.clock.seconds())
 
-        self.world.network.look = look
+        self.world.network.packet_trace_hook = look
         for number in range(20):
             self.send_request(PutRequest(key=b"%d" % number), leader)
             self.run_for(0.4)
@@ -228,12 +228,12 @@ class SlowDiskTests(MembershipScenario):
     def test_leader_with_a_stalled_disk_is_replaced_without_data_loss(self) -> None:
         self.assert_put_succeeds(b"a")
         stalled = self.leader
-        usual = stalled.files.seconds
-        stalled.files.seconds = lambda what, path: 8.0 if what.startswith("sync") else 0.0
+        usual = stalled.files.operation_latency
+        stalled.files.operation_latency = lambda what, path: 8.0 if what.startswith("sync") else 0.0
         outcome = self.send_request(PutRequest(key=b"b"), stalled)
         self.wait_until(lambda: self.cluster.leader() not in (stalled, None))
         self.assert_put_succeeds(b"c")
-        stalled.files.seconds = usual
+        stalled.files.operation_latency = usual
         self.run_for(20.0)
         self.wait_until_serving()
         keys = self.keys(stalled)

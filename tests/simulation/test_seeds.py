@@ -14,7 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.testing import simulate
 from twistedetcd.testing.simulate import describe
-from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, kinds
+from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, parse_fault_kinds
 from twistedetcd.testing.simulation.run import run
 
 SECONDS = 25.0
@@ -66,7 +66,7 @@ class SeedTests(SynchronousTestCase):
         self.assertGreater(reached["term"], 100)
 
     def test_run_without_faults_has_no_restarts_and_few_unknown_outcomes(self) -> None:
-        outcome = run(1, SECONDS, 3, kinds("none"))
+        outcome = run(1, SECONDS, 3, parse_fault_kinds("none"))
         self.assertTrue(outcome.passed, describe(outcome))
         self.assertEqual(3, outcome.counts["lives"])
         self.assertLess(outcome.counts["unknown"], outcome.counts["calls"] / 20)
@@ -119,7 +119,7 @@ class CommandTests(SynchronousTestCase):
         self.assertIn("3 seeds of 1 s", text)
 
     def test_fault_kinds_are_parsed_and_unknown_ones_refused(self) -> None:
-        self.assertEqual(tuple(FAULT_KINDS), kinds("all"))
-        self.assertEqual(("crash", "pause"), kinds("crash,pause"))
-        error = self.assertRaises(ValueError, kinds, "crash,flood")
+        self.assertEqual(tuple(FAULT_KINDS), parse_fault_kinds("all"))
+        self.assertEqual(("crash", "pause"), parse_fault_kinds("crash,pause"))
+        error = self.assertRaises(ValueError, parse_fault_kinds, "crash,flood")
         self.assertIn("unknown fault kind 'flood'; choose from: crash, ", str(error))

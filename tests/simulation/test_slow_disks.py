@@ -10,7 +10,7 @@ class SlowDiskTests(MembershipScenario):
         self.request_and_wait(pb.PutRequest(key=b"k", value=b"old"), self.leader)
         self.run_for(1.0)
         for machine in self.cluster.machines:
-            machine.files.seconds = lambda what, path: 0.8 if what.startswith("sync") else 0.0
+            machine.files.operation_latency = lambda what, path: 0.8 if what.startswith("sync") else 0.0
         put = self.send_request(pb.PutRequest(key=b"k", value=b"new"), self.leader)
         self.run_for(0.05)
         return put
@@ -29,7 +29,7 @@ class SlowDiskTests(MembershipScenario):
         self.request_and_wait(pb.PutRequest(key=b"k", value=b"old"), self.leader)
         self.run_for(1.0)
         slow = self.followers[0]
-        slow.files.seconds = lambda what, path: 0.8 if what.startswith("sync") else 0.0
+        slow.files.operation_latency = lambda what, path: 0.8 if what.startswith("sync") else 0.0
         self.request_and_wait(pb.PutRequest(key=b"k", value=b"new"), self.leader)
         self.assertEqual(b"new", self.request_and_wait(pb.RangeRequest(key=b"k"), slow).kvs[0].value)
 
@@ -51,7 +51,7 @@ class SlowLeaderWALTests(MembershipScenario):
         for lease in (1, 2):
             self.request_and_wait(pb.LeaseGrantRequest(ID=lease, TTL=60), self.leader)
         self.run_for(1.0)
-        self.leader.life.wal_thread.extra_delay_seconds = 0.9
+        self.leader.process.wal_thread.extra_delay_seconds = 0.9
 
     def acknowledge_early(self, request):
         self.assertTrue(self.request_and_wait(request, self.followers[0]).HasField("header"))
@@ -81,7 +81,7 @@ class SlowLeaderWALTests(MembershipScenario):
         self.assertEqual([], revoked)
 
     def test_forwarded_writes_do_not_starve_the_leaders_own(self):
-        self.leader.life.wal_thread.extra_delay_seconds = 0.1
+        self.leader.process.wal_thread.extra_delay_seconds = 0.1
         for number in range(100):
             self.send_request(pb.PutRequest(key=b"forwarded"), self.followers[0])
             self.run_for(0.02)

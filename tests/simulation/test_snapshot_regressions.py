@@ -34,13 +34,13 @@ class SnapshotScenario(MembershipScenario):
 
     def setUp(self) -> None:
         for module in (log_trimmer, raftnode):
-            self.patch(module, "COMPACT_EVERY", 10)
+            self.patch(module, "TRIM_INTERVAL_ENTRIES", 10)
         self.patch(images, "FINISH_TIMEOUT_SECONDS", 2.0)
         super().setUp()
         self.images: list[str] = []
-        self.world.network.look = self.look
+        self.world.network.packet_trace_hook = self.packet_trace_hook
 
-    def look(self, packet: Packet, what: str) -> None:
+    def packet_trace_hook(self, packet: Packet, what: str) -> None:
         if packet.kind in ("image taken", "image begins") and what == "sent":
             self.images.append(packet.kind)
 
@@ -65,7 +65,7 @@ class SnapshotScenario(MembershipScenario):
 
     def caught_up(self, machine: Machine) -> bool:
         """Return whether the member has applied everything that the leader has."""
-        return machine.serves and self.node(machine).applied_index >= self.node(self.leader).applied_index
+        return machine.is_serving and self.node(machine).applied_index >= self.node(self.leader).applied_index
 
 
 class SnapshotInstallTests(SnapshotScenario):
@@ -109,8 +109,8 @@ class SnapshotInstallTests(SnapshotScenario):
             away = self.fall_behind(count=30)
             away.cut_power_after(syncs, only_syncs=True)
             self.heal()
-            self.wait_until(lambda away=away: away.lives > 1 or self.caught_up(away))
-            syncs, crashed = syncs + 1, away.lives > 1
+            self.wait_until(lambda away=away: away.start_count > 1 or self.caught_up(away))
+            syncs, crashed = syncs + 1, away.start_count > 1
             away.cut_power_after(1_000_000)
             self.wait_until(lambda away=away: self.caught_up(away))
             self.assertEqual(1, len(self.kv_hashes()))
@@ -185,7 +185,7 @@ class SnapshotInstallTests(SnapshotScenario):
         away = self.fall_behind()
         hold = self.world.network.hold(lambda packet: packet.kind == "image ends")
         self.heal()
-        self.wait_until(lambda: bool(hold.held))
+        self.wait_until(lambda: bool(hold.held_packets))
         self.move_leader(next(one for one in self.followers if one is not away))
         self.wait_until(lambda: self.node(away).raft.lead == self.leader.member_id)
         hold.end()
@@ -334,7 +334,7 @@ class SnapshotInstallTests(SnapshotScenario):
             self.send_request(PutRequest(key=b"x%04d" % number, value=bytes(100)), self.leader)
             self.run_for(0.005)
         hold.drop()
-        self.world.network.holds.remove(hold)
+        self.world.network.packet_holds.remove(hold)
         self.run_for(0.5)
         gate.callback(None)
         for number in range(300):

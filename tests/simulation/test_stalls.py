@@ -13,7 +13,7 @@ class StallScenario(MembershipScenario):
         return self.assembly(machine).member
 
     def stall_backend(self, machine, buffered_writes=None):
-        machine.life.backend_thread.stall()
+        machine.process.backend_thread.stall()
         if buffered_writes is not None:
             self.member(machine).pending.operations_max = buffered_writes
 
@@ -45,8 +45,8 @@ class StalledBackendTests(StallScenario):
         self.assertIsNot(stalled, self.leader)
         self.assertIn("backend", CHECKS["storage"](self.member(stalled)))
         self.assertEqual("storage is stalled", CHECKS["linearizable_read"](self.member(stalled)))
-        self.assertEqual(1, self.member(stalled).stalls.leader_transfer_count)
-        stalled.life.backend_thread.resume()
+        self.assertEqual(1, self.member(stalled).stall_monitor.leader_transfer_count)
+        stalled.process.backend_thread.resume()
         self.run_for(1.0)
         self.assertEqual("", CHECKS["storage"](self.member(stalled)))
 
@@ -67,7 +67,7 @@ class StalledBackendTests(StallScenario):
         self.write_for(10.0, self.leader)
         self.assertEqual((last_index, term), (self.last_index(stalled), self.cluster.term))
         self.assertEqual([NoLeaderError.message], watch)
-        stalled.life.backend_thread.resume()
+        stalled.process.backend_thread.resume()
         self.assertEqual(1, len(self.kv_hashes()))
 
     def test_equally_stalled_members_keep_their_leader_and_expire_leases(self):
@@ -100,7 +100,7 @@ class StalledBackendTests(StallScenario):
         self.write_for(4.0, leader, bytes(100))
         self.assertEqual(last_index, self.last_index(leader))
         for follower in self.followers:
-            follower.life.backend_thread.resume()
+            follower.process.backend_thread.resume()
         self.assertIsInstance(self.request_and_wait(pb.PutRequest(key=b"after"), leader), pb.PutResponse)
 
     def test_time_spent_with_the_process_paused_does_not_count_as_a_backend_stall(self):
@@ -111,20 +111,20 @@ class StalledBackendTests(StallScenario):
         self.run_for(30.0)
         member.resume()
         self.run_for(0.5)
-        self.assertEqual((), self.member(member).stalls.stalled_resources)
+        self.assertEqual((), self.member(member).stall_monitor.stalled_resources)
 
 
 class StalledWALTests(StallScenario):
     def check_streams_end(self, stalled, other):
         watch = self.watch_requiring_leader(stalled)
-        stalled.life.wal_thread.stall()
+        stalled.process.wal_thread.stall()
         self.write_for(4.0, other)
         self.assertEqual([], watch)
         self.write_for(5.0, other)
         self.assertEqual([NoLeaderError.message], watch)
         self.assertEqual([NoLeaderError.message], self.watch_requiring_leader(stalled))
         self.assertIn("WAL", CHECKS["storage"](self.member(stalled)))
-        stalled.life.wal_thread.resume()
+        stalled.process.wal_thread.resume()
         self.assertEqual(1, len(self.kv_hashes()))
         self.run_for(0.5)
         self.assertEqual([], self.watch_requiring_leader(stalled))
@@ -137,7 +137,7 @@ class StalledWALTests(StallScenario):
 
     def test_follower_with_a_stalled_wal_does_not_accumulate_entries_or_messages(self):
         stalled = self.followers[0]
-        stalled.life.wal_thread.stall()
+        stalled.process.wal_thread.stall()
         self.write_for(6.0, self.leader)
         last_index = self.last_index(stalled)
         self.write_for(6.0, self.leader)
@@ -148,7 +148,7 @@ class StalledWALTests(StallScenario):
     def test_former_leader_forwards_renewals_to_its_successor(self):
         stalled, other = self.leader, self.followers[0]
         self.request_and_wait(pb.LeaseGrantRequest(ID=1, TTL=60), stalled)
-        stalled.life.wal_thread.stall()
+        stalled.process.wal_thread.stall()
         self.write_for(4.0, other)
         self.assertEqual(60, self.request_and_wait(pb.LeaseKeepAliveRequest(ID=1), stalled).TTL)
 
@@ -165,6 +165,6 @@ class SoleVoterTests(StallScenario):
 
     def test_stalled_wal_ends_watches_that_require_a_leader(self):
         watch = self.watch_requiring_leader(self.machine)
-        self.machine.life.wal_thread.stall()
+        self.machine.process.wal_thread.stall()
         self.write_for(9.0, self.machine)
         self.assertEqual([NoLeaderError.message], watch)

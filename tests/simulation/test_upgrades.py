@@ -18,7 +18,7 @@ from twistedetcd.pb.rpc_pb2 import (
     StatusResponse,
 )
 from twistedetcd.server.coordination.capabilities import CAPABILITIES_RPC
-from twistedetcd.server.coordination.versions import POLL_SECONDS
+from twistedetcd.server.coordination.versions import VERSION_POLL_SECONDS
 from twistedetcd.testing.simulation.machine import Machine
 
 ENABLE = DowngradeRequest(action=DowngradeRequest.ENABLE, version="3.5")
@@ -106,7 +106,7 @@ class MixedReleaseTests(UpgradeScenario):
         others = [machine for machine in self.cluster.machines if machine is not away]
         for machine in others:
             machine.crash(0.0)
-        self.wait_until(lambda: all(machine.serves for machine in others))
+        self.wait_until(lambda: all(machine.is_serving for machine in others))
         for action in (AlarmRequest.ACTIVATE, AlarmRequest.DEACTIVATE):
             self.assertIsInstance(
                 self.request_and_wait(AlarmRequest(action=action, alarm=NOSPACE), self.leader), AlarmResponse
@@ -125,7 +125,7 @@ class DowngradeTests(UpgradeScenario):
 
     def test_downgrade_survives_restarts_and_reaches_new_members(self) -> None:
         self.assertIsInstance(self.request_and_wait(ENABLE, self.followers[0]), DowngradeResponse)
-        self.run_for(2 * POLL_SECONDS)
+        self.run_for(2 * VERSION_POLL_SECONDS)
         for _ in range(2):
             self.assertEqual(({(True, "3.5.0")}, {"3.5.0"}), (self.downgrades(), self.versions()))
             for machine in self.cluster.machines:
@@ -136,6 +136,6 @@ class DowngradeTests(UpgradeScenario):
         self.assertEqual(({(True, "3.5.0")}, {"3.5.0"}), (self.downgrades(), self.versions()))
         self.assert_hashes_agree()
         self.assertIsInstance(self.request_and_wait(CANCEL, self.leader), DowngradeResponse)
-        self.run_for(2 * POLL_SECONDS)
+        self.run_for(2 * VERSION_POLL_SECONDS)
         self.assertEqual(({(False, "")}, {"3.6.0"}), (self.downgrades(), self.versions()))
         self.assert_hashes_agree()

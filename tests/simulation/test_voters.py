@@ -19,8 +19,8 @@ from twistedetcd.schema import CONF_STATE, MEMBERS, META
 from twistedetcd.server.bootstrap import raft_position_records
 from twistedetcd.snap import stores
 from twistedetcd.startup import disk as disk_module
-from twistedetcd.startup.disk import MemberDisk, is_new
-from twistedetcd.startup.voters import conf_state_of_roster
+from twistedetcd.startup.disk import MemberDisk, is_first_start
+from twistedetcd.startup.voters import conf_state_from_membership
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.simulation.journal import JournalBackend
 from twistedetcd.testing.simulation.machine import Machine
@@ -67,13 +67,13 @@ class PowerLossTests(SnapshotScenario):
         super().setUp()
 
     def check(self, machine: Machine, files: SimulatedFiles) -> None:
-        if is_new(machine.config, files):
+        if is_first_start(machine.config, files):
             return
         try:
             with opened(machine, files) as disk:
                 raft, _ = disk.raft(lambda _: 0)
                 if disk.consistent_index.index:
-                    self.assertEqual(conf_state_of_roster(disk.cluster), raft.status().configuration)
+                    self.assertEqual(conf_state_from_membership(disk.cluster), raft.status().configuration)
                     self.seen.add(disk.consistent_index.conf_state)
         except MemberRemovedError:
             pass  # Only the removal itself may prevent a start.
@@ -137,7 +137,7 @@ class RepairTests(MembershipScenario):
             )
             with no_repair, opened(self.machine, self.machine.files) as disk:
                 self.assertEqual(
-                    conf_state_of_roster(disk.cluster), disk.raft(lambda _: 0)[0].status().configuration
+                    conf_state_from_membership(disk.cluster), disk.raft(lambda _: 0)[0].status().configuration
                 )
             self.resume_members(self.machine)
             self.assert_membership_agrees([one.member_id for one in self.cluster.machines])
@@ -150,8 +150,8 @@ class RepairTests(MembershipScenario):
         for machine in self.cluster.machines:
             self.crash_and_hold(machine)
         second.config = replace(second.config, force_new_cluster=True)
-        second.held = False
-        self.wait_until(lambda: second.serves)
+        second.is_restart_disabled = False
+        self.wait_until(lambda: second.is_serving)
         self.assertEqual([([second.member_id], [])] * 4, self.membership_views(second))
         self.assertEqual(25, len(self.keys(second)))
 
@@ -164,7 +164,7 @@ class ReceivedSnapshotTests(SnapshotScenario):
             META: {CONF_STATE: b'{"voters":[240]}'},
             MEMBERS: {b"f0": Member(FOREIGN_MEMBER_ID, ("http://gone:2380",)).to_json()},
         }
-        self.patch(stores, "required_by_etcd", lambda view: stale)
+        self.patch(stores, "extra_records_for_etcd", lambda view: stale)
         away = self.fall_behind()
         self.heal()
         self.wait_until(lambda: self.caught_up(away))
@@ -176,9 +176,9 @@ class ReceivedSnapshotTests(SnapshotScenario):
         snapshot_transfer = self.assembly(self.leader).member.snapshot_transfer
         replica, wrong = snapshot_transfer._replicated_state, ConfState((away.member_id,))
         snapshot_transfer._replicated_state = replica._replace(
-            describe=lambda view: replica.describe(view)._replace(conf_state=wrong)
+            build_raft_snapshot=lambda view: replica.build_raft_snapshot(view)._replace(conf_state=wrong)
         )
-        away.held = True
+        away.is_restart_disabled = True
         self.heal()
-        self.wait_until(lambda: away.life is None)
+        self.wait_until(lambda: away.process is None)
         self.assertIn("upgrade or replace the leader", self.world.problems.pop())

@@ -102,7 +102,7 @@ class FileTests(SynchronousTestCase):
         for steps in range(8):
             for _ in range(20):
                 self.use_disk(before.crashed())
-                self.files.refuse_after(steps, errno.ENOSPC)
+                self.files.fail_writes_after(steps, errno.ENOSPC)
                 try:
                     self.snapshotter.save(SNAPSHOT)
                     expected = [[SNAPSHOT, older]]
@@ -127,7 +127,7 @@ class FileTests(SynchronousTestCase):
 
     def test_save_with_sync_disabled_never_fsyncs(self) -> None:
         syncs: list[str] = []
-        self.files.before.append(
+        self.files.before_operation_hooks.append(
             lambda operation, path: syncs.append(operation) if operation.startswith("sync") else None
         )
         SnapshotFiles(self.files, "snap", sync=False).save(SNAPSHOT)

@@ -75,7 +75,7 @@ class ReceivingTests(SynchronousTestCase):
 
     def test_receiving_with_sync_disabled_never_fsyncs(self) -> None:
         syncs: list[str] = []
-        self.files.before.append(
+        self.files.before_operation_hooks.append(
             lambda operation, path: syncs.append(operation) if operation.startswith("sync") else None
         )
         self.images = DBSnapshotFiles(self.files, "snap", sync=False)
@@ -132,7 +132,7 @@ class ReceivingTests(SynchronousTestCase):
             for _ in range(10):
                 self.files = before.crashed()
                 self.images = DBSnapshotFiles(self.files, "snap")
-                self.files.refuse_after(steps)
+                self.files.fail_writes_after(steps)
                 try:
                     self.receive(DB_SNAPSHOT)
                     expected = [DB_SNAPSHOT]

@@ -21,7 +21,7 @@ class SearchTests(SynchronousTestCase):
     """Expansion of names with the search domains of resolv.conf."""
 
     def names(self, name: str, *lines: str) -> list[str]:
-        return SearchDomains([line.split() for line in lines]).names(name)
+        return SearchDomains([line.split() for line in lines]).candidate_names(name)
 
     def test_search_domains_come_first_for_names_with_fewer_dots_than_ndots(self) -> None:
         """A name that ends with a dot is never expanded."""

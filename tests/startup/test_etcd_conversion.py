@@ -135,7 +135,7 @@ class ConversionCase(SynchronousTestCase):
 
     def create(self, entries=ENTRIES, snapshot=SNAPSHOT, state=STATE):
         shutil.rmtree(self.data, ignore_errors=True)
-        with members.stage_member(str(self.data)) as member:
+        with members.stage_member_data_dir(str(self.data)) as member:
             member.write_wal(Metadata(1, 9), state, snapshot, entries)
         self.write_database(self.db, 7)
 
@@ -156,7 +156,7 @@ class ConversionCase(SynchronousTestCase):
     def start(self, backend="lmdb", position=(7, 2), voters=(1, 2)):
         """Open the directory as the server does, and check all of its state."""
         self.convert_backend(backend)
-        with members.open_member(backend, [f"--data-dir={self.data}"]) as disk:
+        with members.open_member_data_dir(backend, [f"--data-dir={self.data}"]) as disk:
             remove_inactive_stores(StoreDirectory(str(self.snap)))
             self.assertEqual(((1, 9), STATE), (disk.identity, disk.recovered.hard_state))
             self.assertEqual(position, (disk.consistent_index.index, disk.consistent_index.term))
@@ -325,7 +325,7 @@ class FromEtcdTests(ConversionCase):
                 lock(file)
                 self.assertTrue(is_lock_error(self.assert_refused("in use")))
         self.convert_backend()
-        with members.open_member("lmdb", [f"--data-dir={self.data}"]):
+        with members.open_member_data_dir("lmdb", [f"--data-dir={self.data}"]):
             for path, lock in locks.items():
                 with path.open("r+b") as file:
                     self.assertRaises(BlockingIOError, lock, file)
@@ -343,7 +343,7 @@ class VoterTests(ConversionCase):
         )
 
     def voters(self, directory):
-        with members.open_member("lmdb", [f"--data-dir={directory}"]) as disk:
+        with members.open_member_data_dir("lmdb", [f"--data-dir={directory}"]) as disk:
             return disk.raft(lambda _: 0)[0].status().configuration.voters
 
     def test_stale_conf_state_is_rederived_from_the_snapshot_and_the_wal(self):
@@ -365,7 +365,7 @@ class VoterTests(ConversionCase):
     def test_restored_member_warns_if_started_with_another_peer_url(self):
         self.restore(self.db)
         flags = [f"--data-dir={self.root / 'new'}", "--initial-advertise-peer-urls=http://m:2380"]
-        with capturedLogs() as events, members.open_member("lmdb", flags):
+        with capturedLogs() as events, members.open_member_data_dir("lmdb", flags):
             self.assertIn("--peer-urls=http://m:2380`", "".join(map(formatEvent, events)))
 
     def test_non_voter_in_the_members_bucket_is_dropped_unless_the_snapshot_lists_it(self):
@@ -394,7 +394,7 @@ class StoreFileTests(ConversionCase):
         self.db.rename(self.snap / "db.lmdb")
         self.write_database(self.db, 7, {KEY: {}})
         self.convert_backend()
-        with members.open_member("lmdb", [f"--data-dir={self.data}"]) as disk:
+        with members.open_member_data_dir("lmdb", [f"--data-dir={self.data}"]) as disk:
             remove_inactive_stores(StoreDirectory(str(self.snap)))
             self.assertEqual(2, disk.store.revision)
         self.assertEqual((False, True), (self.db.exists(), (self.snap / "db.etcd-2").exists()))
@@ -413,7 +413,7 @@ class StoreFileTests(ConversionCase):
         copy.write_bytes(self.db.read_bytes()[:-4096])
         self.assert_refused("shorter", partial(self.restore, copy))
         self.restore(shutil.copy(self.db, copy))
-        with members.open_member("lmdb", [f"--data-dir={self.root / 'new'}"]) as disk:
+        with members.open_member_data_dir("lmdb", [f"--data-dir={self.root / 'new'}"]) as disk:
             self.assertEqual((2, b"1"), (disk.store.revision, disk.pending.get(META, b"later")))
 
     @skipIf(not berkeleydb.db, "needs Berkeley DB")

@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.member import Member
-from twistedetcd.cluster.roster import Roster
+from twistedetcd.cluster.roster import MemberRegistry
 from twistedetcd.errors import MemberError
 from twistedetcd.raft.types import ConfState, Snapshot
 from twistedetcd.startup.voters import check_conf_state_repairable
@@ -20,7 +20,9 @@ def repairable(configured, voters, removed=(), learners=(), listed=()):
     members = [Member(one, (), is_learner=one in learners) for one in (*voters, *learners)]
     snapshot = Snapshot(data=encode_membership([Member(one, ()) for one in listed], (), ""))
     try:
-        check_conf_state_repairable(ConfState(tuple(configured)), Roster(members, removed), snapshot, (), "d")
+        check_conf_state_repairable(
+            ConfState(tuple(configured)), MemberRegistry(members, removed), snapshot, (), "d"
+        )
     except MemberError:
         return False
     return True

@@ -7,7 +7,7 @@ import random
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.testing.fuzz.run import mutate_bytes, random_chunks, run
-from twistedetcd.testing.fuzz.targets import TARGETS
+from twistedetcd.testing.fuzz.targets import FUZZ_TARGETS
 
 CASES = 150
 
@@ -16,7 +16,7 @@ class TargetTests(SynchronousTestCase):
     """The seeds are fixed, so failures are reproducible; ``make fuzz`` runs more."""
 
     def test_short_run_of_every_fuzz_target_finds_no_failure(self) -> None:
-        for name, target in TARGETS.items():
+        for name, target in FUZZ_TARGETS.items():
             cases, finding = run(name, target, 0, lambda cases: cases < CASES)
             self.assertIsNone(finding, f"{name}: {finding and finding.report}")
             self.assertEqual(CASES, cases)

@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.raft.types import Message, MessageType
 from twistedetcd.testing.clock import MachineClock, SimulatedClock
-from twistedetcd.testing.network import LANE_PACKETS_MAX, Faults, SimulatedNetwork
+from twistedetcd.testing.network import LANE_PACKETS_MAX, LinkFaults, SimulatedNetwork
 from twistedetcd.testing.packets import Packet
 from twistedetcd.testing.peers import SimulatedTransport
 from twistedetcd.testing.peertransport import ONE, TWO, PeerTransportKit
@@ -75,7 +75,7 @@ class FaultTests(SynchronousTestCase):
         return [message.index for message in self.receivers[member].messages]
 
     def test_dropped_messages_report_the_peer_unreachable_once(self) -> None:
-        self.network.faults = Faults(drop=0.3)
+        self.network.faults = LinkFaults(drop=0.3)
         self.send()
         self.clock.advance(1.0)
         self.assertTrue(50 < len(self.arrived()) < 90, self.arrived())
@@ -83,7 +83,7 @@ class FaultTests(SynchronousTestCase):
         self.assertEqual([TWO], self.receivers[ONE].lost)
 
     def test_messages_are_duplicated_except_proposals(self) -> None:
-        self.network.faults = Faults(duplicate=0.3)
+        self.network.faults = LinkFaults(duplicate=0.3)
         self.send()
         self.send(kind=MessageType.PROP, sender=TWO)
         self.clock.advance(2.0)
@@ -92,14 +92,14 @@ class FaultTests(SynchronousTestCase):
         self.assertEqual(list(range(100)), self.arrived(ONE))
 
     def test_messages_are_reordered_without_loss(self) -> None:
-        self.network.faults = Faults(reorder=0.3)
+        self.network.faults = LinkFaults(reorder=0.3)
         self.send()
         self.clock.advance(1.0)
         self.assertNotEqual(list(range(100)), self.arrived())
         self.assertEqual(list(range(100)), sorted(self.arrived()))
 
     def test_latency_can_apply_to_one_direction_only(self) -> None:
-        self.network.set_faults(ONE, TWO, Faults(latency_seconds=(2.0, 3.0)))
+        self.network.set_faults(ONE, TWO, LinkFaults(latency_seconds=(2.0, 3.0)))
         self.send(1)
         self.send(1, sender=TWO)
         self.clock.advance(1.0)
@@ -130,7 +130,7 @@ class FaultTests(SynchronousTestCase):
         hold.release(1)
         self.clock.advance(1.0)
         self.assertEqual([0, 1, 2], self.arrived())
-        hold.held.pop()
+        hold.held_packets.pop()
         hold.end()
         self.send(5)
         self.clock.advance(1.0)
@@ -148,7 +148,7 @@ class FaultTests(SynchronousTestCase):
         self.assertEqual([0, 1, 2], self.arrived())
 
     def test_slow_dns_delays_traffic_of_a_newly_started_member(self) -> None:
-        self.network.lookup_seconds = 3.0
+        self.network.dns_delay_seconds = 3.0
         self.network.detach(TWO, self.transports[TWO])
         self.transports[TWO] = self.network.transport(TWO)
         self.transports[TWO].add_peer(ONE, [])
@@ -187,7 +187,7 @@ class FaultTests(SynchronousTestCase):
         runs = []
         for _ in range(2):
             self.setUp()
-            self.network.faults = Faults(drop=0.2, duplicate=0.2, reorder=0.2)
+            self.network.faults = LinkFaults(drop=0.2, duplicate=0.2, reorder=0.2)
             self.send()
             self.clock.advance(2.0)
             runs.append(self.arrived())

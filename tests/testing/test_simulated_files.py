@@ -158,7 +158,7 @@ class DiskFaultTests(SynchronousTestCase):
 
     def test_injected_errors_fail_changes_but_not_reads(self) -> None:
         file = self.files.open("f", create=True)
-        self.files.refuse_after(1)
+        self.files.fail_writes_after(1)
         file.write(0, b"x")
         for change in (lambda: file.write(1, b"y"), file.sync, lambda: self.files.remove("f")):
             with self.assertRaises(OSError) as caught:
@@ -167,7 +167,7 @@ class DiskFaultTests(SynchronousTestCase):
         self.assertEqual(b"x", self.files.open("f").read(0, 9))
 
     def test_slow_disk_accumulates_latency_without_blocking(self) -> None:
-        self.files.seconds = lambda what, path: 1.5 if what == "sync" else 0.25
+        self.files.operation_latency = lambda what, path: 1.5 if what == "sync" else 0.25
         file = self.files.open("f", create=True)
         file.write(0, b"x")
         file.sync()

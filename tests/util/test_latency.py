@@ -6,7 +6,7 @@ from math import inf
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.util.latency import RECOVERY_SECONDS, WINDOW_SAMPLES, LatencyTracker
+from twistedetcd.util.latency import AVERAGE_WINDOW_SAMPLES, RECOVERY_SECONDS, LatencyTracker
 
 
 class LatencyTests(SynchronousTestCase):
@@ -21,8 +21,8 @@ class LatencyTests(SynchronousTestCase):
         return self.latency.slow_until
 
     def test_single_outlier_marks_an_operation_slow_only_if_it_lifts_the_average_over_the_limit(self) -> None:
-        self.assertEqual(-inf, self.record_all(0.0, WINDOW_SAMPLES, 0.0, 0.0))
-        self.assertEqual(110.0, self.record_all(WINDOW_SAMPLES + 1))
+        self.assertEqual(-inf, self.record_all(0.0, AVERAGE_WINDOW_SAMPLES, 0.0, 0.0))
+        self.assertEqual(110.0, self.record_all(AVERAGE_WINDOW_SAMPLES + 1))
 
     def test_sustained_latency_counts_as_slow_only_above_the_limit(self) -> None:
         self.assertEqual(-inf, self.record_all(*[0.99] * 1000))
@@ -32,11 +32,11 @@ class LatencyTests(SynchronousTestCase):
         self.record_all(1e9)
         self.latency.record(1.0, 110.0)
         self.assertEqual(110.0, self.latency.slow_until)
-        self.latency.record(WINDOW_SAMPLES + 1, 111.0)
+        self.latency.record(AVERAGE_WINDOW_SAMPLES + 1, 111.0)
         self.assertEqual(121.0, self.latency.slow_until)
 
     def test_operation_stops_counting_as_slow_early_after_consistently_fast_samples(self) -> None:
-        self.record_all(WINDOW_SAMPLES + 1)
+        self.record_all(AVERAGE_WINDOW_SAMPLES + 1)
         for now, seconds in ((100.1, 0.1), (100.9, 2.0), (101.5, 0.1)):
             self.latency.record(seconds, now)
             self.assertEqual(110.0, self.latency.slow_until)
@@ -53,4 +53,4 @@ class LatencyTests(SynchronousTestCase):
         for until in (7.0, 1000.0, inf):
             self.latency = LatencyTracker(1.0, 10.0, until)
             self.assertEqual(until, self.latency.slow_until)
-            self.assertEqual(max(until, 110.0), self.record_all(WINDOW_SAMPLES + 1))
+            self.assertEqual(max(until, 110.0), self.record_all(AVERAGE_WINDOW_SAMPLES + 1))

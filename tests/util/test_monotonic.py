@@ -29,7 +29,7 @@ from twistedetcd.util.monotonic import (
     MonotonicTimers,
     monotonic_reactor,
 )
-from twistedetcd.util.timers import STALE_ENTRIES_MAX
+from twistedetcd.util.timers import STALE_HEAP_ENTRIES_MAX
 
 HOUR = 3600.0
 reactor: Any = global_reactor
@@ -208,7 +208,7 @@ class MonotonicTimersTests(TimersCase):
         for _ in range(1000):
             long_running.reset(60)
             self.timers.callLater(5, self.record, "b").cancel()
-        self.assertLess(len(self.timers._heap), STALE_ENTRIES_MAX + 3)
+        self.assertLess(len(self.timers._heap), STALE_HEAP_ENTRIES_MAX + 3)
 
     def test_resetting_wakeups_leaves_one_reactor_timer_for_the_next_pending_call(self) -> None:
         self.timers.callLater(5, self.record, "a").cancel()

@@ -101,10 +101,10 @@ class TornTailTests(WALTestCase):
         """After a process crash, the tail may exist only in the page cache."""
         wal = self.create()
         self.save(wal, entry(1))
-        self.disk.before.append(refuse_sync)
+        self.disk.before_operation_hooks.append(refuse_sync)
         self.failureResultOf(wal.save(None, [entry(2)]), OSError)
-        self.disk.before.remove(refuse_sync)
-        self.disk.killed()
+        self.disk.before_operation_hooks.remove(refuse_sync)
+        self.disk.release_all_locks()
         self.assertEqual([entry(1), entry(2)], self.read().entries)
         self.crash()
         self.assertEqual([entry(1), entry(2)], self.read().entries)
@@ -118,13 +118,13 @@ class TornTailTests(WALTestCase):
             count = random.randrange(1, 60)
             for index in range(1, count + 1):
                 self.save(wal, entry(index, random.choice((0, 90, 700))))
-            self.disk.before.append(refuse_sync)
+            self.disk.before_operation_hooks.append(refuse_sync)
             lost = [entry(count + n, random.choice((0, 90, 700))) for n in range(1, random.randrange(2, 12))]
             self.failureResultOf(wal.save(None, lost), OSError)
-            self.disk.before.remove(refuse_sync)
-            self.disk.killed()
+            self.disk.before_operation_hooks.remove(refuse_sync)
+            self.disk.release_all_locks()
             if seed % 3 == 0:
-                self.disk.evict()
+                self.disk.evict_page_cache()
             wal, recovered = self.reopen()
             found = recovered.entries
             self.assertGreaterEqual(len(found), count, seed)
@@ -197,7 +197,7 @@ class TornTailTests(WALTestCase):
             if operation == "sync":
                 crashed_disks[:] = [self.disk.crashed(survival_probability) for _ in range(100)]
 
-        self.disk.before.append(crash)
+        self.disk.before_operation_hooks.append(crash)
         self.save(wal, *entries)
         return crashed_disks
 
@@ -210,7 +210,7 @@ class TornTailTests(WALTestCase):
         for steps in range(12):
             for survival_probability in (0.0, 0.5, 1.0):
                 self.use_disk(before.crashed(1.0))
-                self.disk.refuse_after(steps)
+                self.disk.fail_writes_after(steps)
                 with contextlib.suppress(OSError):
                     self.read()
                 self.crash(survival_probability)
@@ -302,7 +302,7 @@ class RenameDurabilityTests(WALTestCase):
             self.use_disk(SimulatedFiles(Random(steps)))
             wal = self.create()
             self.save(wal, entry(1, 3000))
-            self.disk.refuse_after(steps)
+            self.disk.fail_writes_after(steps)
             done = wal.save(None, [entry(2, 2000)])
             acknowledged = 2 if self.acknowledged(done) else 1
             self.crash(survival_probability)
@@ -338,7 +338,7 @@ class RenameDurabilityTests(WALTestCase):
     def test_partially_created_wal_is_ignored_and_can_be_recreated(self) -> None:
         for steps in range(40):
             self.use_disk(SimulatedFiles(Random(steps)))
-            self.disk.refuse_after(steps)
+            self.disk.fail_writes_after(steps)
             try:
                 wal = self.create()
             except OSError:

@@ -19,12 +19,12 @@ from twistedetcd.interfaces import Recovered, RunInThread
 from twistedetcd.raft.types import ConfState, Entry, EntryType, HardState
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.wal import entry
-from twistedetcd.util.latency import WINDOW_SAMPLES
+from twistedetcd.util.latency import AVERAGE_WINDOW_SAMPLES
 from twistedetcd.wal.log import (
-    BUSY_SECONDS,
-    BUSY_SYNC_SECONDS,
+    DISK_BUSY_FSYNC_SECONDS,
+    DISK_BUSY_PERIOD_SECONDS,
     SLOW_SYNC_SCORE_MAX,
-    STALL_PAUSE_SECONDS,
+    THREADED_AFTER_STALL_SECONDS,
     SegmentedWAL,
 )
 from twistedetcd.wal.opening import LogOptions, exists
@@ -58,7 +58,7 @@ class WALTestCase(SynchronousTestCase):
             if operation not in ("read", "open"):
                 self.steps.append((operation, path))
 
-        disk.before.append(record_step)
+        disk.before_operation_hooks.append(record_step)
 
     def crash(self, survival_probability: float = 0.0) -> None:
         """Simulate a power failure."""
@@ -280,7 +280,7 @@ class RotationTests(WALTestCase):
             return jobs[-1][1]
 
         def set_fsync_latency(seconds: float) -> None:
-            self.disk.before[:] = [
+            self.disk.before_operation_hooks[:] = [
                 lambda operation, path: now.__setitem__(0, now[0] + seconds * (operation == "sync"))
             ]
 
@@ -291,26 +291,26 @@ class RotationTests(WALTestCase):
         )
 
         def assert_saved_inline(latency_factor: float) -> None:
-            set_fsync_latency(BUSY_SYNC_SECONDS * latency_factor)
+            set_fsync_latency(DISK_BUSY_FSYNC_SECONDS * latency_factor)
             self.successResultOf(wal.save(None, [entry(next(index))]))
 
         def assert_saved_in_thread(latency_factor: float) -> None:
-            set_fsync_latency(BUSY_SYNC_SECONDS * latency_factor)
+            set_fsync_latency(DISK_BUSY_FSYNC_SECONDS * latency_factor)
             saved = wal.save(None, [entry(next(index))])
             self.assertNoResult(saved)
             job, done = jobs.pop()
             done.callback(job())
 
-        for latency_factor in (0, WINDOW_SAMPLES - 1, 0, 0):  # one slow fsync among fast ones
+        for latency_factor in (0, AVERAGE_WINDOW_SAMPLES - 1, 0, 0):  # one slow fsync among fast ones
             assert_saved_inline(latency_factor)
-        assert_saved_inline(WINDOW_SAMPLES + 1)  # a stall
-        for _ in range(WINDOW_SAMPLES):
+        assert_saved_inline(AVERAGE_WINDOW_SAMPLES + 1)  # a stall
+        for _ in range(AVERAGE_WINDOW_SAMPLES):
             assert_saved_in_thread(0)
-        now[0] += BUSY_SECONDS
+        now[0] += DISK_BUSY_PERIOD_SECONDS
         for _ in range(6):  # many slow fsyncs
             assert_saved_inline(2)
         assert_saved_in_thread(2)
-        now[0] += BUSY_SECONDS
+        now[0] += DISK_BUSY_PERIOD_SECONDS
         assert_saved_inline(0)
         wal.close()
 
@@ -330,7 +330,7 @@ class RotationTests(WALTestCase):
                 run_in_worker=execute, run_sync=run_sync, disk_busy=lambda: False, seconds=lambda: now[0]
             )
         )
-        self.disk.before.append(delay)
+        self.disk.before_operation_hooks.append(delay)
         for index, step in enumerate(steps, 1):
             idle, seconds = step
             now[0] += idle
@@ -350,7 +350,9 @@ class RotationTests(WALTestCase):
         self.assertNotIn(True, self.saves_in_thread(*[(0.0, 0.0002), (0.0, 0.0002), (0.0, 0.004)] * 30))
 
     def test_one_stalled_fsync_keeps_later_fsyncs_off_the_reactor_for_a_long_time(self) -> None:
-        used = self.saves_in_thread((0.0, 1.0), *[(5.0, 0.0)] * 20, (0.0, 1.0), (STALL_PAUSE_SECONDS, 0.0))
+        used = self.saves_in_thread(
+            (0.0, 1.0), *[(5.0, 0.0)] * 20, (0.0, 1.0), (THREADED_AFTER_STALL_SECONDS, 0.0)
+        )
         self.assertEqual([False, *[True] * 21, False], used)
 
     def test_size_bytes_matches_files_on_disk_including_preallocation(self) -> None:
@@ -581,10 +583,10 @@ class ErrorHandlingTests(WALTestCase):
             if operation == "write":
                 raise OSError(errno.ENOSPC, "No space left on device")
 
-        self.disk.before.append(fail_with_enospc)
+        self.disk.before_operation_hooks.append(fail_with_enospc)
         failure = self.failureResultOf(wal.save(HardState(1, 1, 1), [entry(2)]), OSError)
         self.assertEqual(errno.ENOSPC, failure.value.errno)
-        self.disk.before.remove(fail_with_enospc)
+        self.disk.before_operation_hooks.remove(fail_with_enospc)
         self.failureResultOf(wal.save(None, [entry(2)]), WALClosedError)
         self.failureResultOf(wal.save_snapshot(1, 1, VOTERS), WALClosedError)
         with self.assertRaises(WALClosedError):
@@ -596,7 +598,7 @@ class ErrorHandlingTests(WALTestCase):
         """A retried fsync can succeed although the data was lost."""
         wal = self.create()
         self.save(wal, entry(1))
-        self.disk.refuse_after(1)
+        self.disk.fail_writes_after(1)
         self.failureResultOf(wal.save(None, [entry(2)]), OSError)
         steps = len(self.steps)
         wal.close()
@@ -618,7 +620,7 @@ class ErrorHandlingTests(WALTestCase):
             if path.endswith(".tmp") and operation == "write":
                 raise OSError(errno.ENOSPC, "No space left on device")
 
-        self.disk.before.append(fail_with_enospc)
+        self.disk.before_operation_hooks.append(fail_with_enospc)
         self.save(wal, entry(1))
         self.assertFalse(self.disk.exists("wal/0.tmp"))
         self.failureResultOf(wal.save(None, [entry(2, size=5000)]), OSError)
@@ -654,7 +656,7 @@ class SlowDiskTests(WALTestCase):
             seconds=lambda: self.disk.busy_seconds,
         )
         wal = self.create(options)
-        self.disk.seconds = lambda operation, path: seconds if operation == "sync" else 0.25
+        self.disk.operation_latency = lambda operation, path: seconds if operation == "sync" else 0.25
         with capturedLogs() as events:
             self.save(wal, entry(1))
             self.save(wal, state=HardState(3, 1, 0))

@@ -70,7 +70,9 @@ class FrameTests(SynchronousTestCase):
         for tail in (b"", bytes(1000)):
             records, scanner = scan(head + frames + tail, crc or None)
             self.assertEqual(expected, records)
-            self.assertEqual((len(head + frames), end, False), (scanner.offset, scanner.crc, scanner.torn))
+            self.assertEqual(
+                (len(head + frames), end, False), (scanner.offset, scanner.crc, scanner.has_torn_tail)
+            )
 
     def test_record_longer_than_the_read_window_is_read_completely(self) -> None:
         head, crc = encode_segment_header(0, b"me", [])
@@ -106,7 +108,9 @@ class DamageTests(SynchronousTestCase):
             records, scanner = scan(self.data[:end])
             complete_count = sum(1 for at in ends[1:] if at <= end)
             self.assertEqual(2 + complete_count, len(records), end)
-            self.assertEqual((ends[complete_count], end not in ends), (scanner.offset, scanner.torn), end)
+            self.assertEqual(
+                (ends[complete_count], end not in ends), (scanner.offset, scanner.has_torn_tail), end
+            )
 
     def test_truncated_record_before_the_last_segment_is_corruption(self) -> None:
         """A segment is fully durable before the next one starts."""

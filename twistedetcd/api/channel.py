@@ -259,7 +259,7 @@ class InProcessChannel:
         call = _FastPathCall()
         call.channel = self
         try:
-            member.read(self._complete_get, call, key)
+            member.read(self._complete_fast_get, call, key)
         except EtcdError as error:
             self.deliver_result(call, Failure(error))
         self.pending_calls[call] = None
@@ -280,7 +280,7 @@ class InProcessChannel:
         self.pending_calls[call] = None
         return call
 
-    def _complete_get(self, call: _FastPathCall, key: bytes) -> None:
+    def _complete_fast_get(self, call: _FastPathCall, key: bytes) -> None:
         self.pending_calls.pop(call, None)
         if not call.called:
             assert self.member is not None, "the channel must be attached to a member"

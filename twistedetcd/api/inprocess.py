@@ -30,7 +30,7 @@ from twistedetcd.pb.rpc_pb2 import (
 from twistedetcd.protocols.grpc.calls import Request, ServerCall
 from twistedetcd.server.member import EtcdServer
 
-M = TypeVar("M", bound=Message)
+MessageT = TypeVar("MessageT", bound=Message)
 TXN_OPERATIONS_MAX = 10  # more than any transaction of a lock or an election has
 _WATCH_DELETES_ONLY = Options(puts=False)
 
@@ -109,7 +109,9 @@ class LocalCalls:
         """Execute a transaction; raise `EtcdError` if it is rejected."""
         return self._invoke_handler(self._kv_api.txn, request, TxnResponse)
 
-    def _invoke_handler(self, handle: UnaryHandler, request: Message, response_class: type[M]) -> Deferred[M]:
+    def _invoke_handler(
+        self, handle: UnaryHandler, request: Message, response_class: type[MessageT]
+    ) -> Deferred[MessageT]:
         call = UnaryCall(self._originating_call.request, response_class.FromString)
         call.connection = self._originating_call.connection
         handle(call, canonical_encoding(request), request)

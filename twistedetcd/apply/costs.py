@@ -18,25 +18,25 @@ COST_PER_BYTE_MAX = 40
 def cost(kind: str, request: Any) -> int:
     """Return the bytes that a request may add to the store; 0 exempts it from the quota."""
     if kind == kinds.PUT:
-        return _put_cost(request)
+        return _put_quota_bytes(request)
     if kind == kinds.TXN:
-        return _txn_cost(as_transaction(request))
+        return _txn_quota_bytes(as_transaction(request))
     return LEASE_OVERHEAD_BYTES if kind == kinds.LEASE_GRANT else 0
 
 
-def _put_cost(request: Any) -> int:
+def _put_quota_bytes(request: Any) -> int:
     return KEY_OVERHEAD_BYTES + len(request.key) + len(request.value)
 
 
-def _txn_cost(transaction: Transaction) -> int:
-    return max(_branch_cost(transaction.success), _branch_cost(transaction.failure))
+def _txn_quota_bytes(transaction: Transaction) -> int:
+    return max(_branch_quota_bytes(transaction.success), _branch_quota_bytes(transaction.failure))
 
 
-def _branch_cost(operations: Sequence[Operation]) -> int:
+def _branch_quota_bytes(operations: Sequence[Operation]) -> int:
     total = 0
     for kind, request in operations:
         if kind == txn.PUT:
-            total += _put_cost(request)
+            total += _put_quota_bytes(request)
         elif kind == txn.TXN:
-            total += _txn_cost(request)
+            total += _txn_quota_bytes(request)
     return total

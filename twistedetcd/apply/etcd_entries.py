@@ -8,7 +8,7 @@ import re
 from twistedetcd.pb.etcdserver_pb2 import Request
 from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest
 
-NO_EFFECT_KINDS = frozenset(
+NO_OP_REQUEST_KINDS = frozenset(
     {
         "range",
         "auth_status",

@@ -10,7 +10,7 @@ from twistedetcd.apply.request import Put
 from twistedetcd.apply.txn import DELETE_RANGE, PUT, RANGE, TXN, Operation, Transaction, unpack_txn
 from twistedetcd.pb.rpc_pb2 import RangeRequest, TxnRequest
 
-_PUT_AFTER_DELETE_TEXT = (
+_PUT_AFTER_DELETE_MESSAGE = (
     "if a transaction deletes an open-ended range and then puts a key in it: use two transactions"
 )
 
@@ -18,15 +18,15 @@ _PUT_AFTER_DELETE_TEXT = (
 class EtcdHazard(Enum):
     """The harm that a log entry can do to etcd. The value describes it in error messages."""
 
-    CRASH = f"can crash {_PUT_AFTER_DELETE_TEXT}"
-    LOST_KEY = f"can lose a key {_PUT_AFTER_DELETE_TEXT}"
+    CRASH = f"can crash {_PUT_AFTER_DELETE_MESSAGE}"
+    LOST_KEY = f"can lose a key {_PUT_AFTER_DELETE_MESSAGE}"
     UNCHECKED_RANGE = (
         "can apply a transaction differently if it reads at a given revision: retry when that member is "
         "running, or through the leader"
     )
 
 
-def hazard_of(data: bytes) -> EtcdHazard | None:
+def etcd_hazard_of_entry(data: bytes) -> EtcdHazard | None:
     """
     Return the harm that a log entry's data can do to an etcd member, if any.
 
@@ -39,7 +39,7 @@ def hazard_of(data: bytes) -> EtcdHazard | None:
     puts = list(_puts_of_deleted_keys([(TXN, transaction)], []))
     if any(put.ignore_value or put.ignore_lease for put in puts):
         return EtcdHazard.CRASH
-    if kinds.is_from_etcd(data):
+    if kinds.is_encoded_by_go_etcd(data):
         return None
     # Permissions were checked before the proposal. If they have changed since, the writes fail on etcd too.
     if has_fallible_range(transaction, auth_enabled=False):
@@ -81,7 +81,7 @@ def has_fallible_range(transaction: Transaction, auth_enabled: bool) -> bool:
     return any(kind == RANGE and (auth_enabled or request.revision) for kind, request in operations)
 
 
-def with_nested_ranges(raw: bytes) -> bytes:
+def wrap_ranges_in_txns(raw: bytes) -> bytes:
     """
     Return an encoded transaction with the same effect, in which each top-level range is nested.
 

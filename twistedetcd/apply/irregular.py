@@ -15,7 +15,7 @@ from twistedetcd.pb.raft_internal_pb2 import EmptyResponse, InternalRaftRequest
 from twistedetcd.pb.rpc_pb2 import RequestOp, TxnRequest
 
 _WIRE_TYPE_DELIMITED = 2
-_MISREAD_ENTRY_SIZES = range(16 * 1024, 64 * 1024)
+_LEGACY_MISPARSE_SIZES = range(16 * 1024, 64 * 1024)
 """A misread value has 16 to 32 KiB; the remainder allows for the key and the header."""
 
 
@@ -29,12 +29,12 @@ def parse_misread_put(data: bytes) -> InternalRaftRequest | None:
     Raises:
         google.protobuf.message.DecodeError: The entry around the put is malformed.
     """
-    if len(data) not in _MISREAD_ENTRY_SIZES:
+    if len(data) not in _LEGACY_MISPARSE_SIZES:
         return None
     internal = InternalRaftRequest()
     fields = dict(_split_submessages(internal, data))
     raw = fields.get("put", b"")
-    if len(raw) not in _MISREAD_ENTRY_SIZES or raw[0] != 0x0A or raw[1] > 0x7F:
+    if len(raw) not in _LEGACY_MISPARSE_SIZES or raw[0] != 0x0A or raw[1] > 0x7F:
         return None
     offset = raw[1] + 2
     tag, low, high = raw[offset : offset + 3]

@@ -48,13 +48,13 @@ class Permissions:
         self._auth_store = auth
         self._check_key_access = auth.check
         self._lessor = lessor
-        self._check_by_kind: dict[str, Callable[[Caller, Any], None]] = {
+        self._checks_by_request_kind: dict[str, Callable[[Caller, Any], None]] = {
             kinds.PUT: self.check_put,
             kinds.DELETE_RANGE: self.check_delete_range,
             kinds.TXN: lambda caller, request: self.check_txn(caller, as_transaction(request)),
             kinds.LEASE_REVOKE: lambda caller, request: self.check_lease(caller, request.ID, WRITE),
         }
-        self._check_by_kind |= dict.fromkeys(
+        self._checks_by_request_kind |= dict.fromkeys(
             ROOT_ONLY_KINDS, lambda caller, request: auth.check_root_role(caller)
         )
 
@@ -64,7 +64,7 @@ class Permissions:
 
         As in etcd, the kinds not checked here are internal or were checked by the API layer.
         """
-        check = self._check_by_kind.get(kind)
+        check = self._checks_by_request_kind.get(kind)
         if check is not None:
             check(caller, request)
 

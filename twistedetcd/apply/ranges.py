@@ -14,7 +14,7 @@ from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import RangeRequest
 from twistedetcd.util.work import SLICE_KEYS, SliceBudget
 
-SORT_RUN_KEYS = 4 * SLICE_KEYS
+KEYS_PER_SORT_SLICE = 4 * SLICE_KEYS
 """Maximum keys sorted in one step; larger ranges are merged from sorted runs of this size."""
 _UNBOUNDED_RANGE_END = b"\0"
 _INT64_MAX = 2**63 - 1
@@ -133,10 +133,10 @@ def _sort_and_limit(
     """Return the first ``limit`` records after a stable sort by ``keys``."""
     sort_key = keys.__getitem__
     runs = []
-    for offset in range(0, len(records), SORT_RUN_KEYS):
+    for offset in range(0, len(records), KEYS_PER_SORT_SLICE):
         if pace.exhausted():
             yield
-        run = range(offset, min(offset + SORT_RUN_KEYS, len(records)))
+        run = range(offset, min(offset + KEYS_PER_SORT_SLICE, len(records)))
         pace.spend(len(run))
         runs.append(sorted(run, key=sort_key, reverse=descending))
     if len(runs) < 2:

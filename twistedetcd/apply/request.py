@@ -19,12 +19,18 @@ from twistedetcd.auth.store import Caller, check_name_length
 from twistedetcd.pb import etcdserver_pb2
 from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest, RequestHeader
 from twistedetcd.pb.rpc_pb2 import PutRequest, TxnRequest
-from twistedetcd.util.varint import LOW_14_BITS, SMALL_VARINTS, TWO_BYTE_LIMIT, TWO_BYTE_PREFIXES, varint
+from twistedetcd.util.varint import (
+    LOW_14_BITS,
+    SMALL_VARINTS,
+    TWO_BYTE_PREFIXES,
+    TWO_BYTE_VARINT_LIMIT,
+    varint,
+)
 
-_FIELD_NUMBERS = {field.name: field.number for field in InternalRaftRequest.DESCRIPTOR.fields}
+_FIELD_NUMBER_BY_NAME = {field.name: field.number for field in InternalRaftRequest.DESCRIPTOR.fields}
 _NON_REQUEST_FIELDS = {"header", "ID"}
 _WIRE_TYPE_DELIMITED = 2
-_HEADER_TAG = varint(_FIELD_NUMBERS["header"] << 3 | _WIRE_TYPE_DELIMITED)
+_HEADER_TAG = varint(_FIELD_NUMBER_BY_NAME["header"] << 3 | _WIRE_TYPE_DELIMITED)
 
 PUT = "put"
 DELETE_RANGE = "delete_range"
@@ -104,7 +110,7 @@ PARSER_LIMITS_MESSAGE = "names must be valid UTF-8, and transactions may be nest
 
 TAG_BY_KIND = {
     name: varint(number << 3 | _WIRE_TYPE_DELIMITED)
-    for name, number in _FIELD_NUMBERS.items()
+    for name, number in _FIELD_NUMBER_BY_NAME.items()
     if name not in _NON_REQUEST_FIELDS
 }
 """The protobuf field tag of each request kind in ``InternalRaftRequest``."""
@@ -154,7 +160,7 @@ def parse_put_request(raw: bytes) -> Put:
             if raw[value_offset] == 0x12 and raw[value_offset + 1] == rest:
                 return PlainPut(raw[2:value_offset], raw[value_offset + 2 :])
         elif (
-            0x80 < rest <= TWO_BYTE_LIMIT
+            0x80 < rest <= TWO_BYTE_VARINT_LIMIT
             and raw[value_offset] == 0x12
             and raw[value_offset + 1 : value_offset + 3] == SMALL_VARINTS[rest - 1]
         ):
@@ -239,7 +245,7 @@ class RequestEncoder:
         return b"".join(
             (
                 _HEADER_TAG,
-                _LENGTH_VARINTS[len(header) + 1],
+                _ONE_BYTE_VARINTS[len(header) + 1],
                 b"\x08",
                 header,
                 TAG_BY_KIND[kind],
@@ -250,7 +256,7 @@ class RequestEncoder:
 
 
 _INT64_MAX = 2**63 - 1
-_LENGTH_VARINTS = tuple(bytes((length,)) for length in range(16))
+_ONE_BYTE_VARINTS = tuple(bytes((length,)) for length in range(16))
 
 
 @lru_cache(1024)
@@ -315,7 +321,7 @@ def _parse_raft_request(data: bytes) -> InternalRaftRequest:
         return irregular.parse_deeply_nested(data)
 
 
-def is_from_etcd(data: bytes) -> bool:
+def is_encoded_by_go_etcd(data: bytes) -> bool:
     """
     Return whether Go etcd, rather than twistedetcd, encoded a Raft entry.
 
@@ -351,7 +357,7 @@ def canonicalize_entry(data: bytes) -> bytes:
     kind, message, username, auth_revision = decode(data)
     if type(message) is PlainPut:
         return data
-    if is_from_etcd(data):
+    if is_encoded_by_go_etcd(data):
         check_name_limits(kind, message)
         return data
     if kind not in SUPPORTED_KINDS:

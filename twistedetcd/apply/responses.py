@@ -33,7 +33,7 @@ _PUT_RESPONSE_PREFIXES = tuple(
 )
 """Encoded prefixes of a put response nested in a ``TxnResponse``, by length."""
 
-_INNER_HEADER_PREFIXES = tuple(_HEADER_TAG + varint(length + 1) + b"\x18" for length in range(11))
+_TXN_OP_HEADER_PREFIXES = tuple(_HEADER_TAG + varint(length + 1) + b"\x18" for length in range(11))
 
 _UINT64_MASK = (1 << 64) - 1  # mask for two's complement encoding
 
@@ -42,7 +42,7 @@ _KVS_PREFIX_TABLE_SIZE = 1 << 12
 _LARGE_RECORD_BYTES = 1 << 14
 _KVS_CHUNK_BYTES = 15_000
 """Target chunk size for small records; with field prefixes, most chunks fit in one HTTP/2 frame."""
-_KVS_PREFIXES = tuple(_KVS_TAG + varint(length) for length in range(_KVS_PREFIX_TABLE_SIZE))
+_KVS_TAG_AND_LENGTH = tuple(_KVS_TAG + varint(length) for length in range(_KVS_PREFIX_TABLE_SIZE))
 
 
 class Header:
@@ -55,10 +55,12 @@ class Header:
     """
 
     def __init__(self, cluster_id: int, member_id: int) -> None:
-        self._encoded_ids = b"\x08" + varint(cluster_id) + b"\x10" + varint(member_id) + b"\x18"
+        self._cluster_and_member_id_fields = (
+            b"\x08" + varint(cluster_id) + b"\x10" + varint(member_id) + b"\x18"
+        )
         self._term = -1
         self._term_field = b""
-        self._prefixes_by_length: list[bytes] = []
+        self._header_prefixes_by_length: list[bytes] = []
         self._cached_read_header = (-1, -1, b"")
 
     def field(self, revision: int, term: int) -> bytes:
@@ -67,12 +69,13 @@ class Header:
             self._term = term
             self._term_field = b"\x20" + varint(term)
             # Header prefixes, indexed by the length of the encoded revision.
-            fixed = len(self._encoded_ids) + len(self._term_field)
-            self._prefixes_by_length = [
-                _HEADER_TAG + varint(fixed + length) + self._encoded_ids for length in range(11)
+            fixed = len(self._cluster_and_member_id_fields) + len(self._term_field)
+            self._header_prefixes_by_length = [
+                _HEADER_TAG + varint(fixed + length) + self._cluster_and_member_id_fields
+                for length in range(11)
             ]
         encoded = varint(revision)
-        return self._prefixes_by_length[len(encoded)] + encoded + self._term_field
+        return self._header_prefixes_by_length[len(encoded)] + encoded + self._term_field
 
     def encode_cached(self, revision: int, term: int) -> bytes:
         """Return the encoded header for a read, cached while the revision and term are unchanged."""
@@ -86,7 +89,7 @@ class Header:
 def encode_txn_op_header(revision: int) -> bytes:
     """Encode the revision-only header of an operation inside a transaction."""
     encoded = varint(revision)
-    return _INNER_HEADER_PREFIXES[len(encoded)] + encoded
+    return _TXN_OP_HEADER_PREFIXES[len(encoded)] + encoded
 
 
 EMPTY_HEADER = b"\x0a\x00"  # used by nested transactions
@@ -118,7 +121,7 @@ def encode_kvs_chunks(records: Sequence[bytes]) -> list[bytes]:
     lengths = list(map(len, records))
     if len(records) > 1 and max(lengths) < _KVS_PREFIX_TABLE_SIZE:
         parts = [*records, *records]  # slice assignment interleaves without a Python loop
-        parts[::2] = map(_KVS_PREFIXES.__getitem__, lengths)
+        parts[::2] = map(_KVS_TAG_AND_LENGTH.__getitem__, lengths)
         parts[1::2] = records
         parts_per_chunk = 2 * max(1, _KVS_CHUNK_BYTES * len(records) // sum(lengths))
         return [
@@ -141,7 +144,7 @@ def encode_get_response(header: bytes, record: bytes | None) -> bytes:
     if record is None:
         return header
     length = len(record)
-    start = _KVS_PREFIXES[length] if length < _KVS_PREFIX_TABLE_SIZE else _KVS_TAG + varint(length)
+    start = _KVS_TAG_AND_LENGTH[length] if length < _KVS_PREFIX_TABLE_SIZE else _KVS_TAG + varint(length)
     return b"%b%b%b\x20\x01" % (header, start, record)
 
 

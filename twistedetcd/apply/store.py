@@ -10,7 +10,7 @@ from zope.interface import implementer
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply import responses, txn
-from twistedetcd.apply.etcd_entries import NO_EFFECT_KINDS
+from twistedetcd.apply.etcd_entries import NO_OP_REQUEST_KINDS
 from twistedetcd.apply.ranges import interval_end
 from twistedetcd.apply.request import Put, Request
 from twistedetcd.apply.txn import Transaction, as_transaction
@@ -97,7 +97,7 @@ class StoreApplier:
         try:
             handler = self._handlers_by_kind[request.kind]
         except KeyError:
-            if request.kind in NO_EFFECT_KINDS:
+            if request.kind in NO_OP_REQUEST_KINDS:
                 return b""
             raise ValueError(f"this version cannot apply a request of kind {request.kind}") from None
         return handler(request.message, context)
@@ -208,7 +208,7 @@ class StoreApplier:
     def _apply_auth_change(
         self, change: Callable[[AuthStore, Any], None], request: Any, entry: Entry
     ) -> bytes:
-        from_etcd = kinds.is_from_etcd(entry.data)
+        from_etcd = kinds.is_encoded_by_go_etcd(entry.data)
         if from_etcd and hasattr(request, "hashedPassword"):
             request.hashedPassword = etcd_password_hash(request.password, request.hashedPassword, entry.data)
         try:

@@ -21,7 +21,7 @@ from twistedetcd.errors import (
 )
 
 _is_base64 = re.compile(r"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?").fullmatch
-_INVALID_HASH = "!"
+_INVALID_PASSWORD_HASH = "!"
 _PASSWORD_BYTES_MAX = 72  # bcrypt's limit
 
 
@@ -34,11 +34,11 @@ def etcd_password_hash(password: str, hashed: str, entry: bytes = b"") -> str:
     """
     if password and not hashed:
         if len(password.encode()) > _PASSWORD_BYTES_MAX:
-            return _INVALID_HASH
+            return _INVALID_PASSWORD_HASH
         salt = b"$2a$10$" + b64encode(sha256(entry).digest(), b"./")[:21] + b"."
         return b64encode(bcrypt.hashpw(password.encode(), salt)).decode()
     hashed = hashed.replace("\r", "").replace("\n", "")
-    return hashed if _is_base64(hashed) else _INVALID_HASH
+    return hashed if _is_base64(hashed) else _INVALID_PASSWORD_HASH
 
 
 def _add_user(auth: AuthStore, request: Any) -> None:

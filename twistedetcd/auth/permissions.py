@@ -65,7 +65,7 @@ def _add_key_range(keys: Intervals, key: bytes, end: bytes) -> None:
         keys.add(key, end or key + b"\0")
 
 
-def has_ambiguous_order(permissions: Sequence[Permission]) -> bool:
+def may_sort_differently_in_go(permissions: Sequence[Permission]) -> bool:
     """
     Return whether Go etcd's unstable sort may order a role's permissions differently from this server.
 
@@ -75,7 +75,7 @@ def has_ambiguous_order(permissions: Sequence[Permission]) -> bool:
     return len(permissions) > max(STABLE_SORT_MAX, len({permission.key for permission in permissions}))
 
 
-def is_ambiguous_grant(permissions: Sequence[Permission], granted: Permission) -> bool:
+def grant_may_diverge_from_etcd(permissions: Sequence[Permission], granted: Permission) -> bool:
     """Return whether a grant may leave a role with different permission lists on Go etcd and this server."""
     ends = [permission.range_end for permission in permissions if permission.key == granted.key]
-    return ends != [granted.range_end] and has_ambiguous_order([*permissions, granted])
+    return ends != [granted.range_end] and may_sort_differently_in_go([*permissions, granted])

@@ -67,7 +67,7 @@ class BerkeleyDBView:
 
     def get_many(self, bucket: bytes, keys: Sequence[bytes]) -> list[bytes]:
         prefix, undo, get = _bucket_prefix(bucket), self._undo_log, self._backend.file.get
-        end = undo.bucket_ends.get(bucket, b"")
+        end = undo.bucket_key_bounds.get(bucket, b"")
         names = [prefix + key for key in keys]
         try:
             with self._backend.mutex:
@@ -79,7 +79,7 @@ class BerkeleyDBView:
     def range(self, bucket: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         prefix = _bucket_prefix(bucket)
         position = prefix + (start or b"\0")  # The bare prefix only records that the bucket exists.
-        stop = self._undo_log.bucket_ends.get(bucket, b"")
+        stop = self._undo_log.bucket_key_bounds.get(bucket, b"")
         if end is not None:
             stop = min(stop, prefix + end)
         while position < stop and (records := self._scan_next_records(position, stop)):
@@ -103,7 +103,7 @@ class BerkeleyDBView:
             raise self._backend.make_read_error(error) from error
 
     def buckets(self) -> list[bytes]:
-        return sorted(self._undo_log.bucket_ends)
+        return sorted(self._undo_log.bucket_key_bounds)
 
     def renew(self) -> None:
         self.close()
@@ -144,7 +144,7 @@ class BerkeleyDBBackend:
                 home, subsystems | db.DB_CREATE | db.DB_RECOVER | db.DB_PRIVATE | db.DB_THREAD, mode=0o600
             )
             self.file = RecordFile(environment)
-            self._undo_logs.append(UndoLog(home, _bucket_ends(self.file)))
+            self._undo_logs.append(UndoLog(home, _find_bucket_key_bounds(self.file)))
         except db.DBRunRecoveryError as error:
             self.close()
             raise BackendError(
@@ -164,7 +164,7 @@ class BerkeleyDBBackend:
         """Return the undo log of the last committed state.  The caller holds the mutex."""
         return self._undo_logs[-1]
 
-    def _discard_unused_logs(self) -> None:
+    def _discard_unused_undo_logs(self) -> None:
         """Close the undo logs of earlier states that no view reads any more."""
         for undo in self._undo_logs[:-1]:
             if not undo.views:
@@ -173,8 +173,8 @@ class BerkeleyDBBackend:
                 undo.close()
 
     def write(self, batch: Batch) -> None:
-        self._discard_unused_logs()
-        ends = dict(self._undo_logs[-1].bucket_ends)
+        self._discard_unused_undo_logs()
+        ends = dict(self._undo_logs[-1].bucket_key_bounds)
         try:
             transaction = self.environment.txn_begin()
             try:
@@ -252,7 +252,7 @@ def _bucket_prefix(bucket: bytes) -> bytes:
     return bytes((255 - len(bucket),)) + bucket
 
 
-def _bucket_ends(file: RecordFile) -> dict[bytes, bytes]:
+def _find_bucket_key_bounds(file: RecordFile) -> dict[bytes, bytes]:
     """Return a map from each bucket name to an exclusive upper bound on the bucket's stored keys."""
     ends = {}
     last = file.key_before(b"\xff" * (_KEY_BYTES_MAX + 2))

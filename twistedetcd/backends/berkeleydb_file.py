@@ -29,7 +29,7 @@ FREE_PAGE_RECOUNT_RATIO = 16
 """Counting free pages reads at most this many bytes for each byte written or deleted."""
 _OVERFLOW_PAYLOAD_BYTES = PAGE_BYTES - 32  # an overflow page without its header and checksum
 _FRAGMENT_BYTES = 960  # four fit into a leaf page, with their keys
-_FRAGMENTS_MAX = 3  # more would take as much space as the overflow page
+_FRAGMENTS_PER_VALUE_MAX = 3  # more would take as much space as the overflow page
 _FILE_NAME = "store"
 
 
@@ -49,11 +49,11 @@ class RecordFile:
         try:
             self._record_tree = _open_btree(environment, "records")
         except db.DBInvalidArgError:  # The file does not support named trees.
-            self._record_tree = self._stats_tree = _open_btree(environment, None)
+            self._record_tree = self._btree_for_page_stats = _open_btree(environment, None)
             self._fragment_tree = None
         else:
             self._fragment_tree = _open_btree(environment, "fragments")
-            self._stats_tree = _open_btree(environment, "empty")
+            self._btree_for_page_stats = _open_btree(environment, "empty")
         self._count_free_pages()
         self.update_sizes()
 
@@ -99,7 +99,7 @@ class RecordFile:
             yield self._record_tree, key, value
             return
         pages, rest = divmod(len(value) + 1, _OVERFLOW_PAYLOAD_BYTES)
-        if rest > _FRAGMENTS_MAX * _FRAGMENT_BYTES:
+        if rest > _FRAGMENTS_PER_VALUE_MAX * _FRAGMENT_BYTES:
             head = len(value)
         else:
             head = (pages * _OVERFLOW_PAYLOAD_BYTES or _FRAGMENT_BYTES) - 1
@@ -115,7 +115,7 @@ class RecordFile:
             if self._free_bytes:
                 reused = min(self._free_bytes, _estimate_item_bytes(name, data))
                 self._free_bytes -= reused
-                self._estimated_bytes += reused
+                self._churn_bytes_since_recount += reused
 
     def delete(self, transaction: Any, key: bytes, value: bytes) -> None:
         """Delete a record, given its current value."""
@@ -123,7 +123,7 @@ class RecordFile:
             tree.delete(name, transaction)
             freed = _estimate_item_bytes(name, data)
             self._free_bytes += freed
-            self._estimated_bytes += freed
+            self._churn_bytes_since_recount += freed
 
     def update_sizes(self) -> None:
         """
@@ -132,16 +132,16 @@ class RecordFile:
         Berkeley DB counts free pages by reading each of them, and in the legacy layout all other pages too.
         Between two counts, free space is therefore estimated from the records written and deleted.
         """
-        size = self._stats_tree.stat(flags=db.DB_FAST_STAT)["pagecnt"] * PAGE_BYTES
+        size = self._btree_for_page_stats.stat(flags=db.DB_FAST_STAT)["pagecnt"] * PAGE_BYTES
         cost_bytes = size if self._fragment_tree is None else self._free_bytes
-        if self._estimated_bytes * FREE_PAGE_RECOUNT_RATIO > cost_bytes or self._free_bytes >= size:
+        if self._churn_bytes_since_recount * FREE_PAGE_RECOUNT_RATIO > cost_bytes or self._free_bytes >= size:
             self._count_free_pages()
         self.size_bytes: int = size
         self.size_in_use_bytes: int = size - self._free_bytes
 
     def _count_free_pages(self) -> None:
-        self._free_bytes: int = self._stats_tree.stat()["free"] * PAGE_BYTES
-        self._estimated_bytes = 0
+        self._free_bytes: int = self._btree_for_page_stats.stat()["free"] * PAGE_BYTES
+        self._churn_bytes_since_recount = 0
 
 
 def _estimate_item_bytes(key: bytes, data: bytes) -> int:

@@ -33,7 +33,7 @@ WRITE_CHUNK_RECORDS = 10_000  # sorting or freeing more records at once would ho
 _BUCKETS_MAX = 64
 _READERS_MAX = 126
 _READER_TABLE_BYTES = 8192  # size of the reader table; LMDB extends the file if necessary
-_LOW_SPACE_BYTES = 64 * 1024 * 1024  # the maximum batch size
+_LOW_DISK_THRESHOLD_BYTES = 64 * 1024 * 1024  # the maximum batch size
 LMDB_FILE = "db.lmdb"
 """The name of a new data file.  An LMDB file named `DATABASE_FILE` takes precedence."""
 _MAGIC = (0xBEEFC0DE).to_bytes(4, sys.byteorder)
@@ -118,7 +118,7 @@ class LMDBView:
 
 class _BucketHandle(NamedTuple):
     database: lmdb._Database
-    created: int  # ID of the creating transaction; only later transactions can use the handle
+    creation_transaction_id: int  # ID of the creating transaction; only later transactions can use the handle
 
 
 @implementer(IBackend)
@@ -234,7 +234,11 @@ class LMDBBackend:
     def visible_databases(self, transaction: lmdb.Transaction) -> dict[bytes, lmdb._Database]:
         """Return the handles of the buckets visible to a transaction, by name."""
         number = transaction.id()
-        return {name: bucket.database for name, bucket in self._buckets.items() if bucket.created < number}
+        return {
+            name: bucket.database
+            for name, bucket in self._buckets.items()
+            if bucket.creation_transaction_id < number
+        }
 
     def read(self) -> LMDBView:
         return LMDBView(self)
@@ -309,21 +313,21 @@ def _default_map_bytes(path: str) -> int:
         existing = os.path.getsize(path)
     except OSError:
         existing = 0  # The store is new, or opening it reports the error.
-    wanted = min(_map_share_bytes(), _free_address_bytes() * 3 // 5)
+    wanted = min(_address_space_bytes_per_map(), _free_address_space_bytes() * 3 // 5)
     return max(wanted, existing + existing // 4 + MAP_BYTES_MIN) // MAP_BYTES_MIN * MAP_BYTES_MIN
 
 
 @cache
-def _map_share_bytes() -> int:
+def _address_space_bytes_per_map() -> int:
     """
     Return a third of the address space: one each for a store, its defragmented copy, and the heap.
 
     It is measured once, so that the copy gets as much as the store that it replaces.
     """
-    return _free_address_bytes() // 3
+    return _free_address_space_bytes() // 3
 
 
-def _free_address_bytes() -> int:
+def _free_address_space_bytes() -> int:
     """Estimate the size of the largest mapping that the system grants, up to three times `MAP_BYTES`."""
 
     def is_map_size_refused(size: int) -> bool:
@@ -353,7 +357,7 @@ def _low_space_hint(error: lmdb.Error, path: str) -> str:
     except OSError:
         return ""
     free = disk.f_bavail * disk.f_frsize
-    return f"; the disk may be full: {free} bytes are free" if free < _LOW_SPACE_BYTES else ""
+    return f"; the disk may be full: {free} bytes are free" if free < _LOW_DISK_THRESHOLD_BYTES else ""
 
 
 def _preallocate_lock_file(path: str) -> None:

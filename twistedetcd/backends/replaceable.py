@@ -58,7 +58,7 @@ class ReplaceableBackend:
         bounded = IBoundedBatches(target, None)
         self.batch_operations_max = sys.maxsize if bounded is None else bounded.batch_operations_max
         self._open_view_counts: dict[int, int] = {}  # number of open views, by id() of their backend
-        self._release_callbacks: dict[int, Callable[[], None]] = {}
+        self._unused_backend_callbacks: dict[int, Callable[[], None]] = {}
         self._recorded_batches: list[Batch] | None = None
 
     def read(self) -> ReplaceableView:
@@ -98,7 +98,7 @@ class ReplaceableBackend:
         """Switch to an identical backend; call ``on_unused`` once the old one has no open views."""
         old, self.target = self.target, target
         if self._open_view_counts.get(id(old)):
-            self._release_callbacks[id(old)] = on_unused
+            self._unused_backend_callbacks[id(old)] = on_unused
         else:
             on_unused()
 
@@ -111,6 +111,6 @@ class ReplaceableBackend:
         self._open_view_counts[id(target)] -= 1
         if not self._open_view_counts[id(target)]:
             del self._open_view_counts[id(target)]
-            on_unused = self._release_callbacks.pop(id(target), None)
+            on_unused = self._unused_backend_callbacks.pop(id(target), None)
             if on_unused is not None:
                 on_unused()

@@ -9,7 +9,7 @@ from tempfile import SpooledTemporaryFile
 
 from twistedetcd.util.trees import OOBTree
 
-MEMORY_BYTES_MAX = 4 << 20
+SPILL_THRESHOLD_BYTES = 4 << 20
 
 
 class UndoLog:
@@ -19,25 +19,25 @@ class UndoLog:
     This class is not thread-safe.
 
     Args:
-        directory: Where values beyond `MEMORY_BYTES_MAX` are kept, in a file without a name.
+        directory: Where values beyond `SPILL_THRESHOLD_BYTES` are kept, in a file without a name.
         ends: For each bucket, an exclusive upper bound on its keys at that commit.
 
     Attributes:
-        bucket_ends: Readers ignore keys from these bounds on, so appending a record adds nothing to the log.
+        bucket_key_bounds: Readers ignore keys from these bounds on, so an appended record is not logged.
         views: The open read transactions at that commit.
     """
 
     def __init__(self, directory: str, ends: Mapping[bytes, bytes]) -> None:
-        self.bucket_ends = ends
+        self.bucket_key_bounds = ends
         self.views: set[object] = set()
-        self._value_extents: OOBTree[bytes, tuple[int, int] | None] = OOBTree()
-        self._old_values_file = SpooledTemporaryFile(MEMORY_BYTES_MAX, dir=directory)  # noqa: SIM115
+        self._file_extents_by_key: OOBTree[bytes, tuple[int, int] | None] = OOBTree()
+        self._old_values_file = SpooledTemporaryFile(SPILL_THRESHOLD_BYTES, dir=directory)  # noqa: SIM115
 
     def __contains__(self, key: bytes) -> bool:
-        return key in self._value_extents
+        return key in self._file_extents_by_key
 
     def __getitem__(self, key: bytes) -> bytes | None:
-        extent = self._value_extents[key]
+        extent = self._file_extents_by_key[key]
         if extent is None:
             return None
         offset, length = extent
@@ -46,19 +46,19 @@ class UndoLog:
 
     def save(self, bucket: bytes, key: bytes, value: bytes | None) -> None:
         """Record the value of a key that is about to change; ``None`` if the key does not exist."""
-        if key >= self.bucket_ends.get(bucket, b"") or key in self._value_extents:
+        if key >= self.bucket_key_bounds.get(bucket, b"") or key in self._file_extents_by_key:
             return
         if value is None:
-            self._value_extents[key] = None
+            self._file_extents_by_key[key] = None
         else:
-            self._value_extents[key] = (
+            self._file_extents_by_key[key] = (
                 self._old_values_file.seek(0, os.SEEK_END),
                 self._old_values_file.write(value),
             )
 
     def next_key(self, start: bytes, end: bytes) -> bytes:
         """Return the first changed key in [``start``, ``end``), or ``end`` if there is none."""
-        return next((key for key, _ in self._value_extents.items(start, end, False, True)), end)
+        return next((key for key, _ in self._file_extents_by_key.items(start, end, False, True)), end)
 
     def close(self) -> None:
         """Discard the previous values saved in this undo log."""

@@ -33,8 +33,9 @@ from twistedetcd.client.watch import Watch
 from twistedetcd.errors import CallTimeoutError, EtcdError, LockLostError
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
 
-T = TypeVar("T")
-H = TypeVar("H", bound=Holder)
+ItemT = TypeVar("ItemT")
+ObjectT = TypeVar("ObjectT")
+HolderT = TypeVar("HolderT", bound=Holder)
 
 
 def copy_method_metadata(wrapper: Any, method: Any) -> None:
@@ -45,19 +46,19 @@ def copy_method_metadata(wrapper: Any, method: Any) -> None:
     wrapper.__signature__ = signature.replace(return_annotation=result)
 
 
-class CrossThreadBatchQueue(Generic[T]):
+class CrossThreadBatchQueue(Generic[ItemT]):
     """
     Moves batches from an iterator in the reactor's thread to a queue that other threads take from.
 
     Items never travel as a job's result, so a cancelled or timed-out wait loses none.
     """
 
-    def __init__(self, thread: ReactorThread, batches: AsyncIterator[Sequence[T]]) -> None:
+    def __init__(self, thread: ReactorThread, batches: AsyncIterator[Sequence[ItemT]]) -> None:
         self.thread = thread
-        self.items: deque[T] = deque()
-        self._batch_source: AsyncIterator[Sequence[T]] | None = batches
+        self.items: deque[ItemT] = deque()
+        self._batch_source: AsyncIterator[Sequence[ItemT]] | None = batches
         self._pending_read: Deferred[None] | None = None
-        self._failure: Failure | None = None
+        self._source_failure: Failure | None = None
         self._item_waiters: Waiters[None] = Waiters()
 
     async def wait_for_items(self) -> bool:
@@ -68,11 +69,11 @@ class CrossThreadBatchQueue(Generic[T]):
                 self._pending_read = Deferred.fromCoroutine(self._read_next_batch(self._batch_source))
                 self._pending_read.addBoth(self._on_batch_read)
             await filled
-        if self._failure is not None and not self.items:
-            self._failure.raiseException()
+        if self._source_failure is not None and not self.items:
+            self._source_failure.raiseException()
         return self._batch_source is not None or bool(self.items)
 
-    async def _read_next_batch(self, batches: AsyncIterator[Sequence[T]]) -> None:
+    async def _read_next_batch(self, batches: AsyncIterator[Sequence[ItemT]]) -> None:
         try:
             self.items += await anext(batches)
         except StopAsyncIteration:
@@ -81,7 +82,7 @@ class CrossThreadBatchQueue(Generic[T]):
     def _on_batch_read(self, failure: Failure | None) -> None:
         self._pending_read = None
         if failure is not None and self._batch_source is not None:
-            self._batch_source, self._failure = None, failure
+            self._batch_source, self._source_failure = None, failure
         self._item_waiters.notify(None)
 
     def close(self) -> None:
@@ -91,7 +92,7 @@ class CrossThreadBatchQueue(Generic[T]):
             self._pending_read.cancel()
 
 
-async def _single_item_batches(source: Callable[[], AsyncIterable[T]]) -> AsyncIterator[Sequence[T]]:
+async def _single_item_batches(source: Callable[[], AsyncIterable[ItemT]]) -> AsyncIterator[Sequence[ItemT]]:
     async for item in source():
         yield [item]
 
@@ -101,33 +102,33 @@ async def _watch_event_batches(watch: Callable[[], Watch]) -> AsyncIterator[Sequ
         yield events
 
 
-def _build_object_in_reactor(thread: ReactorThread, create: Callable[[], T]) -> Callable[[], T]:
+def _build_object_in_reactor(thread: ReactorThread, create: Callable[[], ObjectT]) -> Callable[[], ObjectT]:
     """Schedule ``create`` in the reactor's thread; return a getter of its result, for use in that thread."""
     get = cache(create)
 
-    def build_eagerly() -> None:
+    def build_before_first_use() -> None:
         with suppress(EtcdError, TypeError, ValueError):  # not cached, so the first use raises it again
             get()
 
-    thread.submit(build_eagerly)
+    thread.submit(build_before_first_use)
     return get
 
 
-class BaseStream(Generic[T]):
+class BaseStream(Generic[ItemT]):
     """Base class of the asyncio and blocking iterators. Garbage-collecting one closes its feed."""
 
-    def __init__(self, feed: CrossThreadBatchQueue[T]) -> None:
-        self._feed = feed
+    def __init__(self, feed: CrossThreadBatchQueue[ItemT]) -> None:
+        self._item_queue = feed
         weakref.finalize(self, feed.thread.submit, feed.close).atexit = False
 
-    def _pop_item(self) -> T | None:
+    def _pop_item(self) -> ItemT | None:
         try:
-            return self._feed.items.popleft()
+            return self._item_queue.items.popleft()
         except IndexError:
             return None
 
-    def _wait_for_items_job(self) -> ReactorJob[bool]:
-        return ReactorJob(self._feed.thread, self._feed.wait_for_items)
+    def _make_wait_for_items_job(self) -> ReactorJob[bool]:
+        return ReactorJob(self._item_queue.thread, self._item_queue.wait_for_items)
 
 
 class BaseWatch(BaseStream[Event]):
@@ -142,12 +143,12 @@ class BaseWatch(BaseStream[Event]):
         )
         super().__init__(CrossThreadBatchQueue(session.thread, _watch_event_batches(watch)))
 
-    def _wait_created_job(self) -> ReactorJob[None]:
+    def _make_wait_created_job(self) -> ReactorJob[None]:
         def on_creation_timeout(result: object, seconds: float) -> None:
             self.cancel()
             raise CallTimeoutError(f"no member accepted the watch within {seconds:g} s")
 
-        thread = self._feed.thread
+        thread = self._item_queue.thread
         return ReactorJob(
             thread,
             lambda: self._get_watch().begun.addTimeout(
@@ -157,7 +158,7 @@ class BaseWatch(BaseStream[Event]):
 
     def cancel(self) -> None:
         """Cancel the watch.  Events that were already received are still delivered."""
-        self._feed.thread.submit(lambda: self._get_watch().cancel())
+        self._item_queue.thread.submit(lambda: self._get_watch().cancel())
 
 
 class _ProcessMirrorState:
@@ -189,10 +190,10 @@ class BaseMirror:
         mirror = self._per_process_state().loaded_mirror
         return None if mirror is None else mirror.copy()
 
-    def _wait_synced_job(self) -> ReactorJob[None]:
+    def _make_wait_synced_job(self) -> ReactorJob[None]:
         return ReactorJob(self._per_process_state().thread, self._per_process_state().wait_until_loaded)
 
-    def _create_event_feed(self) -> CrossThreadBatchQueue[Event]:
+    def _create_event_queue(self) -> CrossThreadBatchQueue[Event]:
         state = self._per_process_state()
 
         async def event_batches() -> AsyncIterator[Sequence[Event]]:
@@ -229,20 +230,20 @@ class BaseLease:
         return self._lease.is_over
 
 
-class BaseHolder(Generic[H]):
+class BaseHolder(Generic[HolderT]):
     """Base class of the asyncio and blocking handles for a held lock or an election's leadership."""
 
-    def __init__(self, thread: ReactorThread, holder: H) -> None:
+    def __init__(self, thread: ReactorThread, holder: HolderT) -> None:
         self.key = holder.key
         self.token = holder.token
         self.guard = holder.guard
         self._thread = thread
-        self._holder = holder
+        self._lock_or_leadership = holder
 
     @property
     def is_lost(self) -> bool:
         """Whether the lock or leadership is known to have been lost before it was released."""
-        return self._holder.is_lost
+        return self._lock_or_leadership.is_lost
 
     def _release_with_timeout(self) -> ReactorJob[None]:
         """
@@ -253,11 +254,13 @@ class BaseHolder(Generic[H]):
         clock = self._thread.reactor
         return ReactorJob(
             self._thread,
-            lambda: self._holder.release().addTimeout(REVOKE_TIMEOUT_SECONDS, clock, lambda *_: None),
+            lambda: self._lock_or_leadership.release().addTimeout(
+                REVOKE_TIMEOUT_SECONDS, clock, lambda *_: None
+            ),
         )
 
-    async def _verify_and_release(self) -> None:
-        holder = self._holder
+    async def _verify_held_and_release(self) -> None:
+        holder = self._lock_or_leadership
         if holder.is_released:
             if holder.is_lost:
                 raise LockLostError
@@ -310,13 +313,13 @@ class BaseElection:
         self._get_session = session
         self._get_election = PerProcessValue(lambda: session().client.election(name, ttl_seconds))
 
-    def _campaign_job(self, value: str | bytes) -> ReactorJob[Leadership]:
+    def _make_campaign_job(self, value: str | bytes) -> ReactorJob[Leadership]:
         election = self._get_election()
         return ReactorJob(
             self._get_session().thread, lambda: election.campaign(value), _release_in_background
         )
 
-    def _create_leader_feed(self) -> CrossThreadBatchQueue[KeyValue]:
+    def _create_leader_queue(self) -> CrossThreadBatchQueue[KeyValue]:
         return CrossThreadBatchQueue(
             self._get_session().thread, _single_item_batches(self._get_election().observe)
         )

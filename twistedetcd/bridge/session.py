@@ -14,13 +14,13 @@ from twistedetcd.client.client import ConnectOptions, EtcdClient, connect
 from twistedetcd.config import Config
 from twistedetcd.config.options import Options
 
-T = TypeVar("T")
+ValueT = TypeVar("ValueT")
 
 
-class PerProcessValue(Generic[T]):
+class PerProcessValue(Generic[ValueT]):
     """A value that is created now, and again on first use in each forked child."""
 
-    def __init__(self, create: Callable[[], T]) -> None:
+    def __init__(self, create: Callable[[], ValueT]) -> None:
         self._value_factory = create
         # A child keeps its parent's value, so that no finalizer touches their shared connections.
         self._values_by_pid = {os.getpid(): create()}
@@ -28,7 +28,7 @@ class PerProcessValue(Generic[T]):
             int, RLock
         ] = {}  # a lock that is held during a fork is never released in the child
 
-    def __call__(self) -> T:
+    def __call__(self) -> ValueT:
         pid = os.getpid()
         if pid not in self._values_by_pid:
             with self._locks_by_pid.setdefault(pid, RLock()):

@@ -17,14 +17,14 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import CallTimeoutError, ClientClosedError, Code, EtcdError
-from twistedetcd.util.twisted_private import keep_io_thread
+from twistedetcd.util.twisted_private import skip_io_thread_registration
 
 if TYPE_CHECKING or hasattr(select, "poll"):  # unlike epoll, poll shares no state with a forked child
     from twisted.internet.pollreactor import PollReactor as _Base
 else:
     from twisted.internet.selectreactor import SelectReactor as _Base
 
-T = TypeVar("T")
+ResultT = TypeVar("ResultT")
 USED_AFTER_FORK_MESSAGE = "this object belongs to the parent process: create a new one after the fork"
 
 
@@ -36,21 +36,22 @@ class _PrivateReactor(_Base):
 
     def __init__(self) -> None:
         super().__init__()
-        keep_io_thread(self)
-        self.pending_batches: dict[tuple[Callable[..., None], object], list[Any]] = {}
+        skip_io_thread_registration(self)
+        self.pending_callback_batches: dict[tuple[Callable[..., None], object], list[Any]] = {}
 
     def runUntilCurrent(self) -> None:
         super().runUntilCurrent()
-        self.deliver_batches()
+        self.run_batched_callbacks()
 
-    def deliver_batches(self) -> None:
+    def run_batched_callbacks(self) -> None:
         """
-        Pass the items that ``ReactorThread.add_to_batch`` batched in this iteration to their callbacks.
+        Pass the items that ``ReactorThread.add_to_callback_batch`` batched in this iteration to their
+        callbacks.
 
         Doing so just before the reactor sleeps avoids contention for the GIL.
         """
-        while self.pending_batches:
-            (deliver, target), items = self.pending_batches.popitem()
+        while self.pending_callback_batches:
+            (deliver, target), items = self.pending_callback_batches.popitem()
             deliver(target, items)
 
 
@@ -109,9 +110,11 @@ class ReactorThread:
             except Exception:
                 self._log.failure("unexpected error in the etcd client's thread")
 
-    def add_to_batch(self, deliver: Callable[[Any, list[T]], None], target: object, item: T) -> None:
+    def add_to_callback_batch(
+        self, deliver: Callable[[Any, list[ResultT]], None], target: object, item: ResultT
+    ) -> None:
         """Add ``item`` to a batch; ``deliver(target, items)`` is called once per reactor iteration."""
-        self.reactor.pending_batches.setdefault((deliver, target), []).append(item)
+        self.reactor.pending_callback_batches.setdefault((deliver, target), []).append(item)
 
     def stop(self, cleanup: Callable[[], object] = lambda: None) -> None:
         """Stop the thread once ``cleanup``, which may return a Deferred, is done.  Idempotent."""
@@ -139,7 +142,7 @@ class ReactorThread:
         self._run_submitted_calls()
         for job in list(self.running_jobs):
             job.finish(Failure(ClientClosedError()))
-        self.reactor.deliver_batches()
+        self.reactor.run_batched_callbacks()
         waker, self.reactor.waker = self.reactor.waker, None
         waker.connectionLost(None)
         if self._cleanup_failure is None:
@@ -148,7 +151,7 @@ class ReactorThread:
             self.finished.set_exception(self._cleanup_failure.value)
 
 
-class ReactorJob(Generic[T]):
+class ReactorJob(Generic[ResultT]):
     """
     A call that another thread makes on a `ReactorThread`.
 
@@ -158,18 +161,18 @@ class ReactorJob(Generic[T]):
         undo: Releases a result that the caller never takes, because it cancelled too late to prevent it.
     """
 
-    _task: Deferred[Any] | None = None
-    _outcome: T | Failure
+    _running_deferred: Deferred[Any] | None = None
+    _outcome: ResultT | Failure
 
     def __init__(
         self,
         thread: ReactorThread,
-        function: Callable[[], Awaitable[T]],
-        undo: Callable[[T], object] | None = None,
+        function: Callable[[], Awaitable[ResultT]],
+        undo: Callable[[ResultT], object] | None = None,
     ) -> None:
         self.thread = thread
-        self._function = function
-        self._release_result = undo
+        self._async_function = function
+        self._undo_result = undo
 
     def start(self, notify: Callable[[], object]) -> None:
         """Start the call.  ``notify`` is called in the reactor's thread once `result` is available."""
@@ -179,17 +182,17 @@ class ReactorJob(Generic[T]):
 
     def _start_in_reactor(self) -> None:
         self.thread.running_jobs.add(self)
-        self._task = maybeDeferred(self._function)
-        self._task.addBoth(self.finish)
+        self._running_deferred = maybeDeferred(self._async_function)
+        self._running_deferred.addBoth(self.finish)
 
-    def finish(self, outcome: T | Failure) -> None:
+    def finish(self, outcome: ResultT | Failure) -> None:
         """Record the outcome and notify the caller."""
         if self in self.thread.running_jobs:
             self.thread.running_jobs.remove(self)
             self._outcome = outcome
             self._notify_caller()
 
-    def result(self) -> T:
+    def result(self) -> ResultT:
         """Return the result of the finished call, or raise its error."""
         outcome = self._outcome
         if isinstance(outcome, Failure):
@@ -203,10 +206,10 @@ class ReactorJob(Generic[T]):
         self.thread.submit(self._cancel_in_reactor)
 
     def _cancel_in_reactor(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            self._task.addCallback(self._release_unclaimed_result)
+        if self._running_deferred is not None:
+            self._running_deferred.cancel()
+            self._running_deferred.addCallback(self._undo_unclaimed_result)
 
-    def _release_unclaimed_result(self, _: object) -> None:
-        if self._release_result is not None and not isinstance(self._outcome, Failure):
-            self._release_result(self._outcome)
+    def _undo_unclaimed_result(self, _: object) -> None:
+        if self._undo_result is not None and not isinstance(self._outcome, Failure):
+            self._undo_result(self._outcome)

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from twistedetcd.cli.errors import CommandError
 from twistedetcd.cli.flags import SWITCH, Flag
 
-PROGRAM = "{program}"
+PROGRAM_PLACEHOLDER = "{program}"
 """Placeholder for the program name in help and error texts."""
 HELP_FLAG = Flag("help", SWITCH, "false", "Show this command's full help", "h")
 
@@ -36,7 +36,7 @@ class Command(NamedTuple):
     example: str = ""
 
 
-class Tool(NamedTuple):
+class CommandLineTool(NamedTuple):
     """
     The commands of one program.
 
@@ -45,16 +45,16 @@ class Tool(NamedTuple):
         flags: The global flags.
         command_names: The top-level commands, in the order in which they are suggested for a mistyped one.
         load_commands: Returns commands that include a given top-level command and its subcommands.
-        leading_flags: Boolean flags of single commands that may also precede the command name.
+        flags_before_command: Boolean flags of single commands that may also precede the command name.
     """
 
     summary: str
     flags: tuple[Flag, ...]
     command_names: Collection[str]
     load_commands: Callable[[str], Sequence[Command]]
-    leading_flags: tuple[Flag, ...] = ()
+    flags_before_command: tuple[Flag, ...] = ()
 
-    def command_group(self, top_level_name: str) -> Mapping[str, Command]:
+    def command_with_subcommands(self, top_level_name: str) -> Mapping[str, Command]:
         """Return a top-level command and its subcommands, keyed by full name."""
         return {
             command.name: command
@@ -67,7 +67,7 @@ class Tool(NamedTuple):
         return sorted(
             command
             for top_level_name in self.command_names
-            for command in self.command_group(top_level_name).values()
+            for command in self.command_with_subcommands(top_level_name).values()
         )
 
 
@@ -91,7 +91,7 @@ class CommandMatch(NamedTuple):
         return (*self.command.flags, HELP_FLAG, *self.inherited_flags)
 
 
-def find_command(tool: Tool, line: Sequence[str]) -> CommandMatch:
+def find_command(tool: CommandLineTool, line: Sequence[str]) -> CommandMatch:
     """
     Find the command that a command line names, accepting unambiguous abbreviations.
 
@@ -99,16 +99,16 @@ def find_command(tool: Tool, line: Sequence[str]) -> CommandMatch:
         CommandError: The command is unknown.
     """
     rest = list(line)
-    index = _first_positional_index(rest, (HELP_FLAG, *tool.flags, *tool.leading_flags))
+    index = _first_positional_index(rest, (HELP_FLAG, *tool.flags, *tool.flags_before_command))
     if index is None:
         return CommandMatch(Command("", "", tool.summary), tool.flags, rest)
     word = expand_abbreviation(rest.pop(index), tool.command_names)
     if word not in tool.command_names:
         raise CommandError(_unknown_command_message(word, tool.command_names))
-    commands = tool.command_group(word)
+    commands = tool.command_with_subcommands(word)
     command = commands[word]
     found = CommandMatch(command, tool.flags, rest)
-    index = _first_positional_index(rest, (*found.flags, *tool.leading_flags))
+    index = _first_positional_index(rest, (*found.flags, *tool.flags_before_command))
     if index is None or command.run is not None:
         return found
     name = expand_abbreviation(f"{word} {rest[index]}", commands)
@@ -144,7 +144,10 @@ def _unknown_command_message(word: str, names: Collection[str]) -> str:
     similar = [name for name in names if name.startswith(word.lower()) or _edit_distance(word, name) <= 2]
     hint = "".join(f"\t{name}\n" for name in similar)
     hint = f"\n\nDid you mean this?\n{hint}" if similar else ""
-    return f'unknown command "{word}" for "{PROGRAM}"{hint}\nRun \'{PROGRAM} --help\' for usage.'
+    return (
+        f'unknown command "{word}" for "{PROGRAM_PLACEHOLDER}"{hint}\n'
+        f"Run '{PROGRAM_PLACEHOLDER} --help' for usage."
+    )
 
 
 def _edit_distance(word: str, other: str) -> int:

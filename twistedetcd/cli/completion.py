@@ -5,11 +5,11 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from twistedetcd.cli.commands import Command, Tool, find_command
+from twistedetcd.cli.commands import Command, CommandLineTool, find_command
 from twistedetcd.cli.errors import CommandError
 from twistedetcd.cli.flags import CommandLineError
 from twistedetcd.cli.numbers import quoted
-from twistedetcd.cli.shells import SCRIPT_GENERATORS
+from twistedetcd.cli.shells import SCRIPT_GENERATOR_BY_SHELL
 from twistedetcd.cli.usage import API_VERSION, format_usage
 
 _COMPLETION_SETUP_HELP = """\
@@ -26,7 +26,7 @@ def _version_command(invocation: Any) -> str:
     return f"{invocation.program} version: {ETCD_VERSION}\nAPI version: {API_VERSION}"
 
 
-def _help_command(tool: Tool, invocation: Any) -> str:
+def _help_command(tool: CommandLineTool, invocation: Any) -> str:
     try:
         found = find_command(tool, invocation.positionals)
     except CommandError:
@@ -37,7 +37,7 @@ def _help_command(tool: Tool, invocation: Any) -> str:
     return format_usage(tool, found, invocation.program, is_help=True)
 
 
-def _completion_command(tool: Tool, invocation: Any) -> str:
+def _completion_command(tool: CommandLineTool, invocation: Any) -> str:
     if len(invocation.positionals) != 1:
         raise CommandLineError(f"accepts 1 arg(s), received {len(invocation.positionals)}")
     [shell] = invocation.positionals
@@ -45,14 +45,14 @@ def _completion_command(tool: Tool, invocation: Any) -> str:
         raise CommandError(
             "PowerShell completion is not supported; use the script that etcd's tool generates"
         )
-    if shell not in SCRIPT_GENERATORS:
+    if shell not in SCRIPT_GENERATOR_BY_SHELL:
         raise CommandLineError(
             f"invalid argument {quoted(shell)} for {quoted(f'{invocation.program} completion')}"
         )
-    return "\n".join(SCRIPT_GENERATORS[shell](tool, invocation.program))
+    return "\n".join(SCRIPT_GENERATOR_BY_SHELL[shell](tool, invocation.program))
 
 
-def standard_commands(tool: Tool) -> tuple[Command, ...]:
+def standard_commands(tool: CommandLineTool) -> tuple[Command, ...]:
     """
     Return the ``version``, ``help`` and ``completion`` commands for a command-line tool.
 

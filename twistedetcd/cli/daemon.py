@@ -25,7 +25,7 @@ class StartupStatus:
         self._twistd_options = twistd
         self._status_pipe_fd: int | None = None
 
-    def take_over_reporting(self) -> None:
+    def take_over_status_pipe(self) -> None:
         """Take over reporting from twistd.  Call this after the fork, from ``startService``."""
         self._status_pipe_fd = self._twistd_options.pop("statusPipe", None)
 

@@ -39,7 +39,7 @@ _LOG_LEVEL_BY_NAME = {
 _FATAL_LEVEL_NAMES = {"critical": "fatal"}  # an explicit critical event means that the member stops
 _FAILURE_LEVEL_NAMES = {"critical": "error"}  # Twisted logs every failure as critical, even a survivable one
 _TWISTED_NAMESPACE = "twisted"  # only its warnings and errors matter to operators
-_PORT_MESSAGE_PATTERN = re.compile(r".* starting on .*|\(.* Port .* Closed\)")
+_LISTENING_PORT_LOG_PATTERN = re.compile(r".* starting on .*|\(.* Port .* Closed\)")
 """Twisted's port messages, matched by text because legacy log events have no namespace."""
 _TWISTED_PLUGIN_MODULE_PATH = os.path.join("twisted", "plugin.py")
 _LEGACY_EVENT_KEYS = {
@@ -100,7 +100,7 @@ class BufferedObserver:
 
 
 @implementer(ILogObserver)
-class _LineObserver:
+class _LineWritingObserver:
     def __init__(self, out: TextIO | BufferedOutput, as_json: bool) -> None:
         self._output_stream = out
         self._format_line = as_json_line if as_json else as_console_line
@@ -112,7 +112,7 @@ class _LineObserver:
 
 def as_json_line(event: LogEvent) -> str:
     """Format an event as etcd's logger would: level, ts, caller and msg, then the event's own fields."""
-    standard = _standard_fields(event)
+    standard = _standard_log_fields(event)
     fields = {name: value for name, value in _structured_fields(event) if name not in standard}
     return json.dumps(standard | fields, separators=(",", ":")) + "\n"
 
@@ -123,7 +123,7 @@ def as_console_line(event: LogEvent) -> str:
 
     To prevent log injection, control characters are escaped and continuation lines are indented.
     """
-    standard = _standard_fields(event)
+    standard = _standard_log_fields(event)
     text = _CONTROL_CHARACTERS.sub(lambda match: f"\\x{ord(match[0]):02x}", standard["msg"]).replace(
         "\n", "\n\t"
     )
@@ -132,7 +132,7 @@ def as_console_line(event: LogEvent) -> str:
     return "\t".join([*parts, json.dumps(fields)] if fields else parts) + "\n"
 
 
-def _standard_fields(event: LogEvent) -> dict[str, str]:
+def _standard_log_fields(event: LogEvent) -> dict[str, str]:
     level = event.get("log_level", LogLevel.info).name
     if "log_failure" in event:
         message = eventAsText(event, includeTimestamp=False, includeSystem=False)  # with its traceback
@@ -161,12 +161,12 @@ def _structured_fields(event: LogEvent) -> Iterator[tuple[str, object]]:
 
 
 @implementer(ILogFilterPredicate)
-class _PortMessageFilter:
+class _ListeningPortLogFilter:
     """Filters out Twisted's messages about ports opening and closing."""
 
     def __call__(self, event: LogEvent) -> Any:
         legacy = event.get("log_namespace") == "log_legacy" and not event.get("isError")
-        is_port = legacy and _PORT_MESSAGE_PATTERN.fullmatch(formatEvent(event)) is not None
+        is_port = legacy and _LISTENING_PORT_LOG_PATTERN.fullmatch(formatEvent(event)) is not None
         return PredicateResult.no if is_port else PredicateResult.maybe
 
 
@@ -195,7 +195,7 @@ class _PluginErrorDeduplicator:
             self._wrapped_observer({"log_time": event["log_time"], **warning})
 
 
-def observer(out: TextIO | BufferedOutput, level: str, log_format: str) -> ILogObserver:
+def make_log_observer(out: TextIO | BufferedOutput, level: str, log_format: str) -> ILogObserver:
     """
     Return a log observer for the whole process.
 
@@ -204,9 +204,9 @@ def observer(out: TextIO | BufferedOutput, level: str, log_format: str) -> ILogO
         level: The minimum level, ``debug`` to ``fatal``.
         log_format: ``json`` or ``console``.
     """
-    lines = _LineObserver(out, log_format == "json")
+    lines = _LineWritingObserver(out, log_format == "json")
     level_filter = LogLevelFilterPredicate(defaultLogLevel=_LOG_LEVEL_BY_NAME[level])
     if level != "info":
         return _PluginErrorDeduplicator(FilteringLogObserver(lines, [level_filter]))
     level_filter.setLogLevelForNamespace(_TWISTED_NAMESPACE, LogLevel.warn)
-    return _PluginErrorDeduplicator(FilteringLogObserver(lines, [_PortMessageFilter(), level_filter]))
+    return _PluginErrorDeduplicator(FilteringLogObserver(lines, [_ListeningPortLogFilter(), level_filter]))

@@ -9,7 +9,7 @@ from twistedetcd.cli.errors import bad_arguments_error
 from twistedetcd.cli.numbers import parse_duration, parse_int, quoted
 
 
-def parse_moment(given: str, flag: str) -> int | timedelta | datetime:
+def parse_revision_or_time(given: str, flag: str) -> int | timedelta | datetime:
     """Parse a revision, an age or a timestamp, which is in local time unless it has a zone."""
     with suppress(ValueError, OverflowError):
         if given.isdecimal():

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from shlex import quote
 from typing import NamedTuple
 
-from twistedetcd.cli.commands import Command, Tool
+from twistedetcd.cli.commands import Command, CommandLineTool
 from twistedetcd.cli.flags import Flag
 
 
@@ -25,7 +25,7 @@ class _CompletionCandidates(NamedTuple):
     flags: tuple[Flag, ...]
 
 
-def _completion_candidates(tool: Tool) -> Iterator[_CompletionCandidates]:
+def _completion_candidates(tool: CommandLineTool) -> Iterator[_CompletionCandidates]:
     """Yield completion candidates, most specific first: commands, then groups, then the top level."""
     commands = tool.commands()
     groups = {command.name: command for command in commands if command.run is None}
@@ -44,7 +44,7 @@ def _parent_command_name(command: Command) -> str:
     return command.name.rpartition(" ")[0]
 
 
-def _bash_script(tool: Tool, program: str) -> Iterator[str]:
+def _bash_script(tool: CommandLineTool, program: str) -> Iterator[str]:
     yield f"""\
 _{program}() {{
     local typed="" word skips="" found
@@ -66,7 +66,7 @@ _{program}() {{
 complete -o default -F _{program} {program}"""
 
 
-def _zsh_script(tool: Tool, program: str) -> Iterator[str]:
+def _zsh_script(tool: CommandLineTool, program: str) -> Iterator[str]:
     yield f"""\
 #compdef {program}
 compdef _{program} {program}
@@ -96,7 +96,7 @@ def _format_zsh_flags(flags: tuple[Flag, ...]) -> str:
     return " ".join(quote(f"--{flag.name}:{flag.summary}") for flag in flags)
 
 
-def _fish_script(tool: Tool, program: str) -> Iterator[str]:
+def _fish_script(tool: CommandLineTool, program: str) -> Iterator[str]:
     yield f"""\
 function __{program}_typed
     set -l typed (commandline -opc)
@@ -120,5 +120,5 @@ def _format_fish_flag(program: str, flag: Flag) -> str:
     return f"complete -c {program} -l {flag.name}{needs_value} -d {quote(flag.summary)}"
 
 
-SCRIPT_GENERATORS = {"bash": _bash_script, "fish": _fish_script, "zsh": _zsh_script}
+SCRIPT_GENERATOR_BY_SHELL = {"bash": _bash_script, "fish": _fish_script, "zsh": _zsh_script}
 """For each shell, a function of a tool and its program name that yields the script's lines."""

@@ -41,9 +41,9 @@ from twistedetcd.client.dialing import parse_endpoint
 from twistedetcd.config.kinds import to_bool
 from twistedetcd.errors import ConfigError, UsageError
 from twistedetcd.protocols.tls import ClientTLS, TLSFileError, TLSOptions
-from twistedetcd.protocols.tls.verification import refusal
+from twistedetcd.protocols.tls.verification import describe_tls_failure
 from twistedetcd.sockets.discovery import SRVEndpoint, discover_members, system_resolver
-from twistedetcd.sockets.endpoints import SecureEndpoint
+from twistedetcd.sockets.endpoints import TLSClientEndpoint
 from twistedetcd.util.log_events import log_event
 
 DIAL_TIMEOUT_SECONDS = 5.0
@@ -141,9 +141,9 @@ class LoadBalancer:
     ) -> None:
         self._srv_endpoints = list(listed)
         self._endpoints = list(endpoints)
-        self._now = now
+        self._get_current_time = now
         self._retry_seconds = retry_seconds
-        self._random_below = random_below
+        self._random_int_below = random_below
         self._retry_time_by_member: dict[int, float] = {}
         """The time until which each unreachable member is avoided, by member index."""
         self._round_robin_position = 0
@@ -161,13 +161,15 @@ class LoadBalancer:
         return sorted(indexes, key=lambda index: index != chosen)
 
     def _member_sort_key(self, index: int) -> tuple[bool, int]:
-        return self._retry_time_by_member.get(index, 0.0) > self._now(), self._srv_endpoints[index].priority
+        return self._retry_time_by_member.get(index, 0.0) > self._get_current_time(), self._srv_endpoints[
+            index
+        ].priority
 
     def _pick_by_weight(self, indexes: Sequence[int]) -> int:
         """Pick a member at random by SRV weight, or the first if all weights are zero."""
         total = sum(self._srv_endpoints[index].weight for index in indexes)
         if total:
-            remaining_weight = self._random_below(total)
+            remaining_weight = self._random_int_below(total)
             for index in indexes:
                 remaining_weight -= self._srv_endpoints[index].weight
                 if remaining_weight < 0:
@@ -185,7 +187,7 @@ class LoadBalancer:
             try:
                 return await self._endpoints[index].connect(factory)
             except Exception as error:
-                self._retry_time_by_member[index] = self._now() + self._retry_seconds
+                self._retry_time_by_member[index] = self._get_current_time() + self._retry_seconds
                 _, host, port, *_ = self._srv_endpoints[index]
                 self._log.warn(
                     "member {host}:{port} is unreachable: {reason}", host=host, port=port, reason=str(error)
@@ -274,7 +276,7 @@ class _HandshakeProbe(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if not self.handshake_done.called:
-            self.handshake_done.errback(ConfigError(refusal(reason)))
+            self.handshake_done.errback(ConfigError(describe_tls_failure(reason)))
 
 
 class GatewayService(Service):
@@ -304,7 +306,7 @@ class GatewayService(Service):
     ) -> None:
         self._config = config
         self._reactor = reactor
-        self._on_fatal = on_fatal
+        self._on_fatal_error = on_fatal
         self._resolver = resolver
         self._on_ready = on_ready
         self._listening_port: IListeningPort | None = None
@@ -358,7 +360,7 @@ class GatewayService(Service):
         trusted = []
         for member in listed:
             try:
-                await self._verify_member(member, tls)
+                await self._verify_member_certificate(member, tls)
             except Exception as error:
                 if not self.running:
                     raise
@@ -374,7 +376,7 @@ class GatewayService(Service):
                 trusted.append(member)
         return trusted
 
-    async def _verify_member(self, member: SRVEndpoint, tls: ClientTLS) -> None:
+    async def _verify_member_certificate(self, member: SRVEndpoint, tls: ClientTLS) -> None:
         """
         Verify that a discovered member is reachable and presents a trusted certificate.
 
@@ -387,7 +389,7 @@ class GatewayService(Service):
             connection: Any = await endpoint.connect(Factory.forProtocol(Protocol))
             connection.transport.abortConnection()
             return
-        secure = SecureEndpoint(tls.creator(self._config.discovery_domain), endpoint, self._reactor)
+        secure = TLSClientEndpoint(tls.creator(self._config.discovery_domain), endpoint, self._reactor)
         handshake: Any = await secure.connect(Factory.forProtocol(_HandshakeProbe))
         await handshake.handshake_done.addTimeout(DIAL_TIMEOUT_SECONDS, self._reactor)
 
@@ -398,4 +400,4 @@ class GatewayService(Service):
             self._log.critical("The gateway cannot start: {reason}", reason=failure.getErrorMessage())
         else:
             self._log.failure("The gateway cannot start: unexpected error", failure)
-        self._on_fatal()
+        self._on_fatal_error()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from twistedetcd.cli.commands import HELP_FLAG, PROGRAM, Command, CommandMatch, Tool
+from twistedetcd.cli.commands import HELP_FLAG, PROGRAM_PLACEHOLDER, Command, CommandLineTool, CommandMatch
 from twistedetcd.cli.flags import LIST, TEXT, Flag
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.cli.printing import align_columns
@@ -12,7 +12,7 @@ from twistedetcd.cli.printing import align_columns
 API_VERSION = "3.6"
 
 
-def format_usage(tool: Tool, found: CommandMatch, program: str, is_help: bool) -> str:
+def format_usage(tool: CommandLineTool, found: CommandMatch, program: str, is_help: bool) -> str:
     """
     Return the usage screen of a command.
 
@@ -38,7 +38,7 @@ def format_usage(tool: Tool, found: CommandMatch, program: str, is_help: bool) -
             for subcommand in _runnable_commands(tool, command)
         ]
     if is_help and command.description:
-        sections["DESCRIPTION"] = command.description.replace(PROGRAM, program).split("\n")
+        sections["DESCRIPTION"] = command.description.replace(PROGRAM_PLACEHOLDER, program).split("\n")
     if is_help and not is_root:
         sections["EXAMPLES"] = [
             f"{program} {subcommand.example}" for subcommand in _runnable_commands(tool, command)
@@ -61,11 +61,13 @@ def _format_usage_section(title: str, lines: Sequence[str]) -> str:
     return align_columns("\n".join([f"{title}:", *(f"  {line}" for line in lines), ""]))
 
 
-def _runnable_commands(tool: Tool, command: Command) -> list[Command]:
+def _runnable_commands(tool: CommandLineTool, command: Command) -> list[Command]:
     """Return a group's subcommands in alphabetical order, or the command itself if it is not a group."""
     if command.run is not None:
         return [command]
-    members = sorted(tool.command_group(command.name).values()) if command.name else tool.commands()
+    members = (
+        sorted(tool.command_with_subcommands(command.name).values()) if command.name else tool.commands()
+    )
     return [subcommand for subcommand in members if subcommand.run is not None]
 
 

@@ -40,7 +40,7 @@ class ReactorWatchdog(Service):
     def startService(self) -> None:
         super().startService()
         self._stop_event = Event()
-        self._heartbeat()
+        self._record_reactor_heartbeat()
         # Startup may block for long, and has no clients yet.
         thread = Thread(
             target=self._check_until_stopped,
@@ -57,9 +57,11 @@ class ReactorWatchdog(Service):
             self._heartbeat_timer.cancel()
             self._heartbeat_timer = None
 
-    def _heartbeat(self) -> None:
+    def _record_reactor_heartbeat(self) -> None:
         self._missed_checks = 0
-        self._heartbeat_timer = self._reactor.callLater(CHECK_INTERVAL_SECONDS / 2, self._heartbeat)
+        self._heartbeat_timer = self._reactor.callLater(
+            CHECK_INTERVAL_SECONDS / 2, self._record_reactor_heartbeat
+        )
 
     def _check_until_stopped(self, stopped: Event) -> None:
         while not stopped.wait(CHECK_INTERVAL_SECONDS):

@@ -50,7 +50,7 @@ class AdminClient:
     async def _download_snapshot(self, path: Path) -> None:
         digest, tail = sha256(), b""  # the stream ends with the digest of everything before it
 
-        def write(response: rpc.SnapshotResponse) -> None:
+        def write_snapshot_chunk(response: rpc.SnapshotResponse) -> None:
             nonlocal tail
             data = tail + response.blob
             digest.update(data[: -digest.digest_size])
@@ -60,7 +60,7 @@ class AdminClient:
 
         with NamedTemporaryFile(dir=path.parent, prefix=path.name, suffix=".part", delete=False) as file:
             try:
-                call = self.channel.open(MAINTENANCE_SERVICE + "Snapshot", write)
+                call = self.channel.open(MAINTENANCE_SERVICE + "Snapshot", write_snapshot_chunk)
                 call.send(rpc.SnapshotRequest())
                 await call.ended
                 if tail != digest.digest():

@@ -34,7 +34,7 @@ class DialFunction(Protocol):
     async def __call__(self, target: EndpointAddress) -> Connection: ...
 
 
-def jittered(seconds: float, jitter: Callable[[], float]) -> float:
+def add_jitter(seconds: float, jitter: Callable[[], float]) -> float:
     """Return ``seconds`` varied randomly by up to `JITTER_FRACTION`.  ``jitter`` is like `random.random`."""
     return seconds * (1 + JITTER_FRACTION * (2 * jitter() - 1))
 
@@ -140,7 +140,7 @@ class Balancer:
                 self._log.warn(
                     "etcd endpoint is unavailable; retrying: {fault}", fault=endpoint.disconnect_reason
                 )
-            delay = jittered(REDIAL_INTERVAL_SECONDS, self._jitter_source)
+            delay = add_jitter(REDIAL_INTERVAL_SECONDS, self._jitter_source)
             await deferLater(self._clock, max(0.0, started_at + delay - self._clock.seconds()))
 
     def _on_connection_lost(self, _: None, connection: Connection) -> None:

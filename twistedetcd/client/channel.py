@@ -18,7 +18,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.client.balancer import Balancer, DialFunction, jittered
+from twistedetcd.client.balancer import Balancer, DialFunction, add_jitter
 from twistedetcd.client.connection import MESSAGE_BYTES_MAX, Call, Connection
 from twistedetcd.client.dialing import Dialer, EndpointAddress, parse_any_endpoint
 from twistedetcd.client.login import PasswordAuthenticator
@@ -58,7 +58,7 @@ DIAL_TIMEOUT_SECONDS = 5.0
 MEMBER_LIST_PATH = "/etcdserverpb.Cluster/MemberList"
 WATCH_PATH = "/etcdserverpb.Watch/Watch"
 REQUIRE_LEADER_HEADER: Header = (b"hasleader", b"true")
-AttemptFunction = Callable[[Connection, list[Header]], Coroutine[Any, Any, Any]]
+RpcAttemptFunction = Callable[[Connection, list[Header]], Coroutine[Any, Any, Any]]
 
 
 def validate_rpc(path: str, request: Any = None) -> None:
@@ -102,27 +102,27 @@ class _RetryLoop:
         self._last_error: EtcdError | None = None  # from the most recent attempt
         self._sent_auth_token: str | None = None
         self._abort_error: EtcdError | None = None
-        self._task: Deferred[Any]
+        self._attempts_deferred: Deferred[Any]
 
     @property
     def remaining_seconds(self) -> float:
         """The seconds remaining until the RPC's deadline."""
         return max(0.0, self._deadline - self._channel.clock.seconds())
 
-    def start(self, attempt: AttemptFunction) -> Deferred[Any]:
+    def start(self, attempt: RpcAttemptFunction) -> Deferred[Any]:
         """
         Try the RPC on successive endpoints, and return a Deferred of its result or final error.
 
         Args:
             attempt: Makes one attempt, given a connection and the authentication metadata.
         """
-        self._task = Deferred.fromCoroutine(self._attempt_until_done(attempt))
-        return self._task
+        self._attempts_deferred = Deferred.fromCoroutine(self._attempt_until_done(attempt))
+        return self._attempts_deferred
 
     def abort(self, error: EtcdError) -> None:
         """Abort the RPC with a client-side error."""
         self._abort_error = error
-        self._task.cancel()
+        self._attempts_deferred.cancel()
 
     def raise_if_token_stale(self, reason: str) -> None:
         """Raise ``InvalidAuthTokenError`` to log in again if a watch rejection suggests a stale token."""
@@ -134,7 +134,7 @@ class _RetryLoop:
         if is_stale and self._channel.authenticator.has_password:
             raise InvalidAuthTokenError
 
-    async def _attempt_until_done(self, attempt: AttemptFunction) -> Any:
+    async def _attempt_until_done(self, attempt: RpcAttemptFunction) -> Any:
         try:
             while True:
                 target, connection = await self._pick_connection()
@@ -190,7 +190,7 @@ class _RetryLoop:
         self._failure_count += 1
         rounds, rest = divmod(self._failure_count, len(channel.balancer))
         if not rest:
-            delay = jittered(
+            delay = add_jitter(
                 INITIAL_BACKOFF_SECONDS * 2 ** min(rounds - 1, BACKOFF_DOUBLINGS_MAX), channel.jitter
             )
             if delay >= self.remaining_seconds:
@@ -354,7 +354,7 @@ class NetworkChannel:
         )
         return call
 
-    def _start_retry_loop(self, loop: _RetryLoop, attempt: AttemptFunction) -> Deferred[Any]:
+    def _start_retry_loop(self, loop: _RetryLoop, attempt: RpcAttemptFunction) -> Deferred[Any]:
         require_reactor_thread(self.clock)
         if self.closed:
             return fail(ClientClosedError())

@@ -44,11 +44,11 @@ from twistedetcd.protocols.tls import TLSOptions
 KV_SERVICE = "/etcdserverpb.KV/"
 RANGE_PATH, PUT_PATH = KV_SERVICE + "Range", KV_SERVICE + "Put"
 RETRY_DELAY_SECONDS = 0.2
-REGRANT_TIMEOUT_SECONDS_MIN = 0.5
+LEASE_REGRANT_TIMEOUT_SECONDS_MIN = 0.5
 REVOKE_TIMEOUT_SECONDS = 1.0
 """Maximum time that closing a client waits for its leases to be revoked."""
-T = TypeVar("T")
-Resource = TypeVar("Resource", bound=Lease | WatchStream | MirrorReplica)
+ResultT = TypeVar("ResultT")
+OpenResourceT = TypeVar("OpenResourceT", bound=Lease | WatchStream | MirrorReplica)
 
 
 @implementer(IEtcdClient)
@@ -74,7 +74,7 @@ class EtcdClient(InspectionClient):
         self._parent_client: EtcdClient | None = None
         """The client from which `prefixed` created this one."""
 
-    def _track_resource(self, resource: Resource) -> Resource:
+    def _track_resource(self, resource: OpenResourceT) -> OpenResourceT:
         """Register a lease, watch or mirror so that closing the client stops it."""
         self._open_resources[resource] = None
         resource.ended.addCallback(lambda _: self._untrack_resource(resource))
@@ -114,7 +114,7 @@ class EtcdClient(InspectionClient):
             request.revision = revision
         if serializable:
             request.serializable = True
-        return self.call(RANGE_PATH, request).addCallback(_first_record)
+        return self.call(RANGE_PATH, request).addCallback(_first_key_value)
 
     def range(
         self,
@@ -210,7 +210,9 @@ class EtcdClient(InspectionClient):
         check_parts(conditions, then, otherwise)
         return self.call(KV_SERVICE + "Txn", TxnRequest(compare=conditions, success=then, failure=otherwise))
 
-    def atomically(self, function: Callable[[Transaction], Awaitable[T] | T]) -> Deferred[T]:
+    def atomically(
+        self, function: Callable[[Transaction], Awaitable[ResultT] | ResultT]
+    ) -> Deferred[ResultT]:
         """
         Run a function as an optimistic transaction (software transactional memory).
 
@@ -264,7 +266,7 @@ class EtcdClient(InspectionClient):
             # attempt shares the first one's timeout.
             requested_at = self.clock.seconds()
             granted = await self.channel.call(
-                path, request, max(REGRANT_TIMEOUT_SECONDS_MIN, CALL_TIMEOUT_SECONDS - waited)
+                path, request, max(LEASE_REGRANT_TIMEOUT_SECONDS_MIN, CALL_TIMEOUT_SECONDS - waited)
             )
         return self._track_resource(Lease(self.channel, self.clock, granted.ID, granted.TTL, requested_at))
 
@@ -349,7 +351,7 @@ def connect(
     return EtcdClient(connect_channel(reactor, endpoints, **options), reactor)
 
 
-def _first_record(response: RangeResponse) -> KeyValue | None:
+def _first_key_value(response: RangeResponse) -> KeyValue | None:
     return response.kvs[0] if response.kvs else None
 
 

@@ -28,7 +28,7 @@ from twistedetcd.protocols.http2.framing import ErrorCode, EventKind
 from twistedetcd.protocols.http2.hpack import Header, encode
 from twistedetcd.protocols.http2.keepalive import ConnectionLifetime, KeepaliveAction, KeepalivePolicy
 from twistedetcd.protocols.tcp import disable_nagle
-from twistedetcd.protocols.tls.verification import refusal
+from twistedetcd.protocols.tls.verification import describe_tls_failure
 
 MESSAGE_BYTES_MAX = 2**31 - 1
 """Default maximum size of a response message, the same as in etcd's clients."""
@@ -215,11 +215,11 @@ class Connection(Protocol):
         self._clock = clock
         self._scheme = scheme
         self._message_bytes_max = message_bytes_max
-        self._http2 = ClientConnection()
+        self._http2_connection = ClientConnection()
         self._header_cache: dict[str, bytes] = {}
         self._keepalive_state = ConnectionLifetime(keepalive, clock.seconds())
         self._ping_timeout_seconds = keepalive.timeout_seconds
-        self._next_probe_at = clock.seconds()
+        self._next_liveness_probe_at = clock.seconds()
         self._keepalive_timer: IDelayedCall | None = None
         self._is_write_paused = self._is_closed = False
 
@@ -228,7 +228,7 @@ class Connection(Protocol):
     @property
     def can_open_stream(self) -> bool:
         """Whether the connection is usable and below the server's concurrent stream limit."""
-        return not self.retire_reason and self._http2.can_open_stream
+        return not self.retire_reason and self._http2_connection.can_open_stream
 
     @property
     def is_unresponsive(self) -> bool:
@@ -300,7 +300,7 @@ class Connection(Protocol):
                 UnsentError(self.retire_reason or f"{self.authority}: too many concurrent streams")
             )
             return call
-        if not self._http2.streams:
+        if not self._http2_connection.streams:
             self._keepalive_state.last_activity_at = (
                 self._clock.seconds()
             )  # keepalive ignores time without RPCs
@@ -308,7 +308,7 @@ class Connection(Protocol):
         if headers is None:
             headers = self._header_cache[path] = encode(request_headers(path, self.authority, self._scheme))
         extra_headers = [*metadata] if seconds is None else [*metadata, timeout_header(seconds)]
-        call.stream = self._http2.open(headers + encode(extra_headers), call)
+        call.stream = self._http2_connection.open(headers + encode(extra_headers), call)
         if call.stream.id >= STREAM_ID_MAX:
             self._stop_accepting_calls("the connection has used up its stream IDs")
         return call
@@ -327,17 +327,17 @@ class Connection(Protocol):
 
     def send(self, stream: ClientStream, body: bytes, end: bool) -> None:
         """Send part of a request body as soon as flow control allows."""
-        self._http2.request(stream, body, end)
+        self._http2_connection.request(stream, body, end)
         self._flush_frames()
 
     def acknowledge_data(self, stream: ClientStream, length: int) -> None:
         """Return ``length`` consumed bytes to the stream's receive window."""
-        self._http2.consumed(stream, length)
+        self._http2_connection.acknowledge_data(stream, length)
         self._flush_frames()
 
     def reset(self, stream: ClientStream) -> None:
         """Cancel a stream by sending RST_STREAM."""
-        self._http2.reset(stream, ErrorCode.CANCEL)
+        self._http2_connection.reset(stream, ErrorCode.CANCEL)
         self._flush_frames()
 
     # Called by Twisted.
@@ -353,17 +353,17 @@ class Connection(Protocol):
             return
         now = self._keepalive_state.last_activity_at = self._clock.seconds()
         self._cancel_probe_timeout()
-        for kind, stream, argument in self._http2.receive(data, now):
+        for kind, stream, argument in self._http2_connection.receive(data, now):
             if kind is EventKind.TERMINATED:
                 self._abort(f"HTTP/2 protocol error: {argument.reason}")
                 return
             if stream.request.stream is not None:  # an earlier event's callback may have cancelled it
                 self._dispatch_stream_event(kind, stream.request, argument)
-        if self._http2.ready and not self.ready.called:
+        if self._http2_connection.ready and not self.ready.called:
             self.ready.callback(None)
-        if self._http2.goaway_reason is not None:
+        if self._http2_connection.goaway_reason is not None:
             self._stop_accepting_calls(
-                f"the server is closing the connection (GOAWAY): {self._http2.goaway_reason}"
+                f"the server is closing the connection (GOAWAY): {self._http2_connection.goaway_reason}"
             )
         self._flush_frames()
 
@@ -380,10 +380,10 @@ class Connection(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if reason.check(SSL.Error):
-            description = refusal(reason)
+            description = describe_tls_failure(reason)
         else:
             description = f"connection lost: {reason.getErrorMessage().rstrip('.')}"
-        if not self._http2.ready and "certificate" not in description:
+        if not self._http2_connection.ready and "certificate" not in description:
             alternative = "http://, without TLS" if self._scheme == "https" else "https://, with TLS"
             description += f" (before the HTTP/2 handshake; check whether the endpoint needs {alternative})"
         self._fail_all_calls(description)
@@ -401,7 +401,7 @@ class Connection(Protocol):
 
     def _flush_frames(self) -> None:
         """Write pending frames until the transport pauses, and close the connection once it has drained."""
-        http2 = self._http2
+        http2 = self._http2_connection
         while http2.out and not self._is_write_paused and not self._is_closed:
             out, http2.out = http2.out, []
             http2.reset_output_counters()
@@ -414,14 +414,14 @@ class Connection(Protocol):
 
     def _check_keepalive(self) -> None:
         now = self._clock.seconds()
-        if not self._http2.streams:
+        if not self._http2_connection.streams:
             self._keepalive_state.last_activity_at = now
-        verdict = self._keepalive_state.check(now, bool(self._http2.streams))
+        verdict = self._keepalive_state.check(now, bool(self._http2_connection.streams))
         if verdict is KeepaliveAction.ABORT:
             self._abort("keepalive ping timed out")
             return
         if verdict is KeepaliveAction.PING:
-            self._http2.ping()
+            self._http2_connection.ping()
             self._flush_frames()
         self._keepalive_timer = self._clock.callLater(
             max(self._keepalive_state.next_deadline - now, KEEPALIVE_CHECK_SECONDS_MIN), self._check_keepalive
@@ -430,12 +430,12 @@ class Connection(Protocol):
     def _send_liveness_probe(self) -> None:
         """Ping the server after an RPC timeout, because a frozen server keeps its connections open."""
         now = self._clock.seconds()
-        if now >= self._next_probe_at and not self._is_closed:
-            self._next_probe_at = now + PING_INTERVAL_SECONDS_MIN
+        if now >= self._next_liveness_probe_at and not self._is_closed:
+            self._next_liveness_probe_at = now + PING_INTERVAL_SECONDS_MIN
             self._probe_timeout_timer = self._clock.callLater(
                 self._ping_timeout_seconds, self._abort, "ping timed out"
             )
-            self._http2.ping()
+            self._http2_connection.ping()
             self._flush_frames()
 
     def _cancel_probe_timeout(self) -> None:
@@ -465,9 +465,9 @@ class Connection(Protocol):
         self._cancel_probe_timeout()
         if self._keepalive_timer is not None and self._keepalive_timer.active():
             self._keepalive_timer.cancel()
-        for stream in list(self._http2.streams.values()):
+        for stream in list(self._http2_connection.streams.values()):
             stream.request.stream_lost(self.retire_reason)
-        self._http2.streams.clear()
+        self._http2_connection.streams.clear()
 
 
 def _cancel_timer(result: Any, timer: IDelayedCall) -> Any:

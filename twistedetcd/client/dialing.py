@@ -15,7 +15,7 @@ from twistedetcd.client.connection import MESSAGE_BYTES_MAX, PING_INTERVAL_SECON
 from twistedetcd.client.retry import UnsentError
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.tls import ClientTLS, TLSOptions
-from twistedetcd.sockets.endpoints import SecureEndpoint
+from twistedetcd.sockets.endpoints import TLSClientEndpoint
 from twistedetcd.sockets.resolver import HostResolver, ResolvingEndpoint
 from twistedetcd.sockets.reuse import CancellableEndpoint
 
@@ -161,7 +161,7 @@ class Dialer:
         if target.scheme in _UNIX_SCHEMES:
             # Like etcd's clients, use the socket's file name as the server name.
             name = name.rpartition("/")[2].partition(":")[0]
-        return SecureEndpoint(self._tls.creator(name), self._plaintext_endpoint(target), self._reactor)
+        return TLSClientEndpoint(self._tls.creator(name), self._plaintext_endpoint(target), self._reactor)
 
     def _plaintext_endpoint(self, target: EndpointAddress) -> IStreamClientEndpoint:
         """Return the plaintext Twisted endpoint for a target."""

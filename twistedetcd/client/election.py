@@ -8,13 +8,18 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
-from twistedetcd.client.queue import DEFAULT_TTL_SECONDS, Holder, call_with_retries, wait_for_turn
+from twistedetcd.client.queue import (
+    DEFAULT_TTL_SECONDS,
+    Holder,
+    call_with_retries,
+    enqueue_and_wait_until_first,
+)
 from twistedetcd.client.txn import as_bytes, put
 from twistedetcd.errors import CompactedError, ElectionNotLeaderError
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.queues import (
-    first_in,
-    prefix_of,
+    candidate_key_range,
+    first_candidate_request,
 )
 from twistedetcd.pb.rpc_pb2 import RangeResponse
 
@@ -75,7 +80,9 @@ class Election:
     async def _campaign(self, value: bytes) -> Leadership:
         lease = await self._client.lease(self._ttl_seconds)
         try:
-            position = await lease.during(wait_for_turn(self._client, self._name, value, lease))
+            position = await lease.during(
+                enqueue_and_wait_until_first(self._client, self._name, value, lease)
+            )
         except BaseException:
             lease.give_up()
             raise
@@ -88,7 +95,7 @@ class Election:
         )
 
     def _read_first_candidate(self) -> Deferred[RangeResponse]:
-        return self._client.call("/etcdserverpb.KV/Range", first_in(self._name))
+        return self._client.call("/etcdserverpb.KV/Range", first_candidate_request(self._name))
 
     async def observe(self) -> AsyncIterator[KeyValue]:
         """Yield the current leader's key and value, and again whenever the leader or its value changes."""
@@ -98,7 +105,9 @@ class Election:
             if response.kvs and response.kvs[0] != last_leader:
                 last_leader = response.kvs[0]
                 yield last_leader
-            watch = self._client.watch(*prefix_of(self._name), revision=response.header.revision + 1)
+            watch = self._client.watch(
+                *candidate_key_range(self._name), revision=response.header.revision + 1
+            )
             try:
                 with suppress(CompactedError):  # the next read covers the missed events
                     await watch.next()

@@ -6,7 +6,7 @@ from urllib.parse import unquote
 
 from twistedetcd.config import ETCD_VERSION
 from twistedetcd.errors import Code, EtcdError
-from twistedetcd.protocols.grpc.metadata import is_grpc_content_type, text
+from twistedetcd.protocols.grpc.metadata import header_text, is_grpc_content_type
 from twistedetcd.protocols.http2.client import HeaderFields
 from twistedetcd.protocols.http2.hpack import Header
 
@@ -53,8 +53,8 @@ def error_if_not_grpc(headers: HeaderFields) -> EtcdError | None:
         return None
     return EtcdError.told(
         _GRPC_CODE_BY_HTTP_STATUS.get(status, Code.UNKNOWN),
-        f"HTTP status {text(status)} with content type {text(media_type) or 'none'} is not a gRPC response: "
-        "check that the endpoint is an etcd server and that any proxy supports gRPC",
+        f"HTTP status {header_text(status)} with content type {header_text(media_type) or 'none'} "
+        "is not a gRPC response: check that the endpoint is an etcd server and that any proxy supports gRPC",
     )
 
 
@@ -67,4 +67,4 @@ def error_from_trailers(trailers: HeaderFields) -> EtcdError | None:
         return EtcdError.told(Code.INTERNAL, "the response ended without a gRPC status")
     number = int(status)
     code = Code(number) if number in Code.__members__.values() else Code.UNKNOWN
-    return EtcdError.told(code, unquote(text(trailers.get(b"grpc-message", b""))))
+    return EtcdError.told(code, unquote(header_text(trailers.get(b"grpc-message", b""))))

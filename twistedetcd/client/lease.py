@@ -10,7 +10,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
-from twistedetcd.client.retry import is_transient
+from twistedetcd.client.retry import is_transient_error
 from twistedetcd.client.waiting import OneShotSignal, Waiters, require_reactor_thread
 from twistedetcd.errors import EtcdError, LeaseNotFoundError, SessionExpiredError
 from twistedetcd.interfaces import IChannel, IOpenCall
@@ -24,7 +24,7 @@ REVOKE_RETRY_WINDOW_SECONDS = 5.0
 """A revocation that is interrupted within this time is retried once, with this timeout."""
 KEEP_ALIVE_PATH = "/etcdserverpb.Lease/LeaseKeepAlive"
 REVOKE_PATH = "/etcdserverpb.Lease/LeaseRevoke"
-T = TypeVar("T")
+ResultT = TypeVar("ResultT")
 
 
 def _ignore_etcd_error(failure: Failure) -> None:
@@ -145,7 +145,7 @@ class Lease:
             dependent.cancel()
         self._end_signal.fire()
 
-    async def during(self, doing: Deferred[T] | Coroutine[Any, Any, T]) -> T:
+    async def during(self, doing: Deferred[ResultT] | Coroutine[Any, Any, ResultT]) -> ResultT:
         """
         Wait for a Deferred or coroutine and return its result, cancelling it if the lease is lost first.
 
@@ -199,7 +199,10 @@ class Lease:
         try:
             await self._channel.call(REVOKE_PATH, request)
         except EtcdError as error:
-            if not is_transient(error) or self._clock.seconds() - started_at > REVOKE_RETRY_WINDOW_SECONDS:
+            if (
+                not is_transient_error(error)
+                or self._clock.seconds() - started_at > REVOKE_RETRY_WINDOW_SECONDS
+            ):
                 raise
             await self._channel.call(
                 REVOKE_PATH, request, REVOKE_RETRY_WINDOW_SECONDS

@@ -15,8 +15,8 @@ from twistedetcd.client.queue import (
     DEFAULT_TTL_SECONDS,
     Holder,
     QueuePosition,
-    acquire_if_free,
-    wait_for_turn,
+    acquire_lock_if_free,
+    enqueue_and_wait_until_first,
 )
 from twistedetcd.client.waiting import require_reactor_thread
 
@@ -50,13 +50,15 @@ class HeldLock(Holder):
         return self._reacquire(wait=False)
 
     def _reacquire(self, wait: bool) -> Deferred[bool]:
-        def adopt_acquisition(held: HeldLock | None) -> bool:
+        def copy_reacquired_lock_state(held: HeldLock | None) -> bool:
             if held is not None:
                 vars(self).update(vars(held))
             return held is not None
 
         lock = Lock(self._client, self._name, self.lease.ttl_seconds)
-        return Deferred.fromCoroutine(lock._acquire(AcquireAttempt(), wait)).addCallback(adopt_acquisition)
+        return Deferred.fromCoroutine(lock._acquire(AcquireAttempt(), wait)).addCallback(
+            copy_reacquired_lock_state
+        )
 
     async def __aenter__(self) -> HeldLock:
         return await self.acquire() if self.is_released else self
@@ -97,8 +99,8 @@ class Lock:
         self._name = name
         self._ttl_seconds = ttl_seconds
         self._latest_held_lock: HeldLock | None = None
-        self._had_holder_takeover = False  # whether a task has taken over from one that lost the lock
-        self._local_lock = DeferredLock()  # tasks queue here, so that only one of them needs a lease
+        self._was_taken_over_after_loss = False  # whether a task has taken over from one that lost the lock
+        self._in_process_lock = DeferredLock()  # tasks queue here, so that only one of them needs a lease
 
     @property
     def held(self) -> HeldLock | None:
@@ -130,7 +132,7 @@ class Lock:
     def _held_lock_to_release(self, kind: type[BaseException] | None) -> HeldLock | None:
         """Return the ``HeldLock`` to release when the calling task leaves its ``with`` block."""
         own = self._lock_held_by_current_task()
-        if own is None and kind is GeneratorExit and self._had_holder_takeover:
+        if own is None and kind is GeneratorExit and self._was_taken_over_after_loss:
             return None  # the garbage collector closes a coroutine outside its task, so the owner is unknown
         return own or self._latest_held_lock
 
@@ -165,9 +167,9 @@ class Lock:
         return held
 
     async def _acquire(self, attempt: AcquireAttempt, wait: bool) -> HeldLock | None:
-        if self._local_lock.locked and not wait:
+        if self._in_process_lock.locked and not wait:
             return None
-        await self._local_lock.acquire()
+        await self._in_process_lock.acquire()
         client, name, position = self._client, self._name, None
         try:
             lease = await client.lease(self._ttl_seconds)
@@ -177,24 +179,28 @@ class Lock:
         lease.ended.addCallback(self._wake_next_waiter)
         try:
             position = await lease.during(
-                wait_for_turn(client, name, b"", lease) if wait else acquire_if_free(client, name, lease)
+                enqueue_and_wait_until_first(client, name, b"", lease)
+                if wait
+                else acquire_lock_if_free(client, name, lease)
             )
         finally:
             if position is None:
                 lease.give_up()
         if position is None:
             return None
-        self._had_holder_takeover |= (
+        self._was_taken_over_after_loss |= (
             self._latest_held_lock is not None and not self._latest_held_lock.is_released
         )
         attempt.held = self._latest_held_lock = HeldLock(client, position, lease, name)
         return attempt.held
 
     def _wake_next_waiter(self, _: object = None) -> None:
-        if self._local_lock.waiting:  # waiters that all fail immediately would otherwise overflow the stack
-            self._client.clock.callLater(0, self._local_lock.release)
+        if (
+            self._in_process_lock.waiting
+        ):  # waiters that all fail immediately would otherwise overflow the stack
+            self._client.clock.callLater(0, self._in_process_lock.release)
         else:
-            self._local_lock.release()
+            self._in_process_lock.release()
 
     def release(self) -> Deferred[None]:
         """

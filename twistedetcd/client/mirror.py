@@ -13,7 +13,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.client.retry import is_transient
+from twistedetcd.client.retry import is_transient_error
 from twistedetcd.client.waiting import (
     OneShotSignal,
     Waiters,
@@ -130,7 +130,7 @@ class MirrorReplica:
             None  # what readers know, if records has advanced without them
         )
         self._event_waiters: Waiters[None] = Waiters()
-        self._iterator_demand_waiters: Waiters[None] = Waiters()
+        self._backpressure_waiters: Waiters[None] = Waiters()
         self._cached_copy: Mapping[bytes, KeyValue] | None = None
         self._copy_lock = Lock()
         self._watch_task = Deferred.fromCoroutine(self._load_and_watch(key, end))
@@ -147,7 +147,7 @@ class MirrorReplica:
             try:
                 response = await client.range(key, end)
             except EtcdError as error:
-                if not is_transient(error) or client.channel.closed:
+                if not is_transient_error(error) or client.channel.closed:
                     raise
                 if not self._revision:  # report an unreachable cluster to those who wait, and keep trying
                     for waiting in (self.loaded, self.synced, self._event_waiters):
@@ -171,7 +171,7 @@ class MirrorReplica:
     async def _apply_events(self, revision: int, events: Sequence[Event]) -> None:
         """Apply one revision's events to the mirror, first waiting for any iterator to request more."""
         while self._revision and self._iterator_count and not self._event_waiters:
-            await self._iterator_demand_waiters.wait()
+            await self._backpressure_waiters.wait()
         if self._iterator_count:
             self._unyielded_events += events
         elif self._records_seen_by_iterators is None:
@@ -217,7 +217,7 @@ class MirrorReplica:
         self._iterator_count -= 1
         if self._revision:
             self.synced.fire()
-        self._iterator_demand_waiters.notify(None)
+        self._backpressure_waiters.notify(None)
 
     async def next_event(self) -> Event:
         """Wait for the next event."""
@@ -227,7 +227,7 @@ class MirrorReplica:
             event_ready = self._event_waiters.wait()
             if self._revision:
                 self.synced.fire()
-            self._iterator_demand_waiters.notify(None)
+            self._backpressure_waiters.notify(None)
             await event_ready
         if self.failure is not None:
             self.failure.raiseException()

@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 from twisted.internet.defer import Deferred
 
 from twistedetcd.client.lease import Lease
-from twistedetcd.client.retry import is_transient
+from twistedetcd.client.retry import is_transient_error
 from twistedetcd.client.txn import Key, get, put
 from twistedetcd.client.waiting import require_reactor_thread
 from twistedetcd.errors import CompactedError, EtcdError, LockLostError, SessionExpiredError
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.pb.queues import (
     candidate_key,
-    created_at,
-    last_before,
-    prefix_of,
+    candidate_key_range,
+    create_revision_equals,
+    previous_candidate_request,
 )
 from twistedetcd.pb.rpc_pb2 import RequestOp
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
 
 DEFAULT_TTL_SECONDS = 60
-T = TypeVar("T")
+ResultT = TypeVar("ResultT")
 
 
 class QueuePosition(NamedTuple):
@@ -62,7 +62,7 @@ class Holder:
     def __init__(self, client: EtcdClient, position: QueuePosition, lease: Lease) -> None:
         self.key, self.token = position
         self.lease = lease
-        self.guard = created_at(*position)
+        self.guard = create_revision_equals(*position)
         self.is_released = False
         self._was_lost = False
         self._client = client
@@ -100,14 +100,16 @@ class Holder:
         await self.lease.__aexit__(kind, error, trace)
 
 
-async def acquire_if_free(client: EtcdClient, name: bytes, lease: Lease) -> QueuePosition | None:
+async def acquire_lock_if_free(client: EtcdClient, name: bytes, lease: Lease) -> QueuePosition | None:
     """Acquire a lock only if it has no holder or waiters; return the queue position, or else `None`."""
     key = candidate_key(name, lease.id)
-    response = await client.txn([Key(*prefix_of(name)).version == 0], [put(key, b"", lease.id)])
+    response = await client.txn([Key(*candidate_key_range(name)).version == 0], [put(key, b"", lease.id)])
     return QueuePosition(key, response.header.revision) if response.succeeded else None
 
 
-async def wait_for_turn(client: EtcdClient, name: bytes, value: bytes, lease: Lease) -> QueuePosition:
+async def enqueue_and_wait_until_first(
+    client: EtcdClient, name: bytes, value: bytes, lease: Lease
+) -> QueuePosition:
     """
     Join the queue of a lock or election, and wait until all earlier candidates have left.
 
@@ -118,15 +120,15 @@ async def wait_for_turn(client: EtcdClient, name: bytes, value: bytes, lease: Le
     key = candidate_key(name, lease.id)
     joined = await call_with_retries(
         client,
-        lambda: client.txn([created_at(key, 0)], [put(key, value, lease.id)], [get(key)]),
+        lambda: client.txn([create_revision_equals(key, 0)], [put(key, value, lease.id)], [get(key)]),
     )
     revision = joined.header.revision
     if not joined.succeeded:
         revision = joined.responses[0].response_range.kvs[0].create_revision
-    predecessor_range = RequestOp(request_range=last_before(name, revision))
+    predecessor_range = RequestOp(request_range=previous_candidate_request(name, revision))
     while True:
         response = await call_with_retries(
-            client, lambda: client.txn([created_at(key, revision)], [predecessor_range])
+            client, lambda: client.txn([create_revision_equals(key, revision)], [predecessor_range])
         )
         if not response.succeeded:
             raise SessionExpiredError
@@ -136,13 +138,13 @@ async def wait_for_turn(client: EtcdClient, name: bytes, value: bytes, lease: Le
         await _wait_for_delete(client, predecessors[0].key, response.header.revision)
 
 
-async def call_with_retries(client: EtcdClient, make_request: Callable[[], Deferred[T]]) -> T:
+async def call_with_retries(client: EtcdClient, make_request: Callable[[], Deferred[ResultT]]) -> ResultT:
     """Return the result of an idempotent RPC, retrying while the cluster is unavailable or times out."""
     while True:
         try:
             return await make_request()
         except EtcdError as error:
-            if not is_transient(error) or client.channel.closed:
+            if not is_transient_error(error) or client.channel.closed:
                 raise
         await client.pause()
 

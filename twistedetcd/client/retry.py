@@ -32,15 +32,15 @@ class RetryAction(Enum):
     """The action to take after an RPC fails."""
 
     FAIL = "report the error to the caller"
-    REPEAT = "retry, backing off once all endpoints have been tried"
+    RETRY_WITH_BACKOFF = "retry, backing off once all endpoints have been tried"
     TRY_OTHER_ENDPOINT = "retry on a different endpoint"
     LOG_IN = "authenticate and retry"
 
 
 UNEXECUTED_ERRORS: dict[type[EtcdError], RetryAction] = {
     NotSupportedForLearnerError: RetryAction.TRY_OTHER_ENDPOINT,
-    NoLeaderError: RetryAction.REPEAT,
-    TooManyRequestsError: RetryAction.REPEAT,
+    NoLeaderError: RetryAction.RETRY_WITH_BACKOFF,
+    TooManyRequestsError: RetryAction.RETRY_WITH_BACKOFF,
     InvalidAuthTokenError: RetryAction.LOG_IN,
     AuthOldRevisionError: RetryAction.LOG_IN,
     UserEmptyError: RetryAction.LOG_IN,
@@ -74,7 +74,7 @@ READ_ONLY_METHODS = frozenset(
 )
 """Read-only RPC methods, which are always safe to retry."""
 
-_MULTI_STEP_METHODS = ("/v3lockpb.", "/v3electionpb.", "/etcdserverpb.Cluster/MemberPromote")
+_MULTI_STEP_RPC_PREFIXES = ("/v3lockpb.", "/v3electionpb.", "/etcdserverpb.Cluster/MemberPromote")
 """Multi-step RPC methods, which may have been partly executed when they return an error."""
 
 
@@ -106,18 +106,22 @@ def retry_action(error: EtcdError, path: str, is_read_only: bool, has_password: 
         has_password: Whether the client can log in.  If not, it may be using a client certificate.
     """
     if isinstance(error, UnsentError):
-        return RetryAction.REPEAT
+        return RetryAction.RETRY_WITH_BACKOFF
     action = UNEXECUTED_ERRORS.get(type(error))
     if action is None:
-        return RetryAction.REPEAT if is_read_only and error.code is Code.UNAVAILABLE else RetryAction.FAIL
-    if not is_read_only and path.startswith(_MULTI_STEP_METHODS):
+        return (
+            RetryAction.RETRY_WITH_BACKOFF
+            if is_read_only and error.code is Code.UNAVAILABLE
+            else RetryAction.FAIL
+        )
+    if not is_read_only and path.startswith(_MULTI_STEP_RPC_PREFIXES):
         return RetryAction.FAIL
     if action is RetryAction.LOG_IN and not has_password:
         # With certificate authentication, a plain retry picks up the new auth revision.
-        return RetryAction.REPEAT if isinstance(error, AuthOldRevisionError) else RetryAction.FAIL
+        return RetryAction.RETRY_WITH_BACKOFF if isinstance(error, AuthOldRevisionError) else RetryAction.FAIL
     return action
 
 
-def is_transient(error: EtcdError) -> bool:
+def is_transient_error(error: EtcdError) -> bool:
     """Return whether an error is due to an outage or overload, so an idempotent step can be repeated."""
     return error.code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED) or isinstance(error, TooManyRequestsError)

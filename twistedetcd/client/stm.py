@@ -16,7 +16,7 @@ from twistedetcd.pb.rpc_pb2 import RequestOp
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
 
-T = TypeVar("T")
+ResultT = TypeVar("ResultT")
 INITIAL_BACKOFF_SECONDS = 0.005
 """The longest delay after the first conflict.  It doubles with each further one."""
 BACKOFF_SECONDS_MAX = 1.0
@@ -41,7 +41,9 @@ class Transaction:
         self._write_set: dict[bytes, bytes | None] = {}
 
     @classmethod
-    async def run(cls, client: EtcdClient, function: Callable[[Transaction], Awaitable[T] | T]) -> T:
+    async def run(
+        cls, client: EtcdClient, function: Callable[[Transaction], Awaitable[ResultT] | ResultT]
+    ) -> ResultT:
         """Run ``function`` and commit its writes, retrying if any key that it read has since changed."""
         transaction = cls(client)
         while True:

@@ -99,17 +99,17 @@ class _ComparableField:
     def __init__(self, keys: dict[str, Any], target: int, name: str) -> None:
         self._key_range = keys
         self._compare_target = target
-        self._name = name
+        self._field_name = name
 
     def _build_comparison(self, result: int, value: Any) -> Compare:
         """Build a comparison with ``value``; raise `TypeError` if its type does not match the field."""
-        what = f"a {self._name.replace('_', ' ')}"
+        what = f"a {self._field_name.replace('_', ' ')}"
         value = as_bytes(value, what) if self._compare_target == Compare.VALUE else as_number(value, what)
         return Compare(
             target=self._compare_target,  # type: ignore[arg-type]
             result=result,  # type: ignore[arg-type]
             **self._key_range,
-            **{self._name: value},
+            **{self._field_name: value},
         )
 
     def __eq__(self, value: object) -> Compare:  # type: ignore[override]
@@ -134,7 +134,7 @@ class _ComparableField:
         """Require an integer for ``<=`` and ``>=``, which etcd lacks and which are emulated by an offset."""
         if self._compare_target == Compare.VALUE:
             raise TypeError("a key's value can only be compared with ==, !=, < or >")
-        return as_number(value, f"a {self._name.replace('_', ' ')}")
+        return as_number(value, f"a {self._field_name.replace('_', ' ')}")
 
     __hash__ = None  # type: ignore[assignment]
 

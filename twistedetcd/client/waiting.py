@@ -14,29 +14,29 @@ from twisted.python.failure import Failure
 
 from twistedetcd.errors import WrongThreadError
 
-T = TypeVar("T")
+ResultT = TypeVar("ResultT")
 
 
-class Waiters(Generic[T]):
+class Waiters(Generic[ResultT]):
     """A set of Deferreds waiting for the same event, each of which can be cancelled independently."""
 
     def __init__(self) -> None:
-        self._deferreds: list[Deferred[T]] = []
+        self._deferreds: list[Deferred[ResultT]] = []
 
     def __bool__(self) -> bool:
         return bool(self._deferreds)
 
-    def wait(self) -> Deferred[T]:
+    def wait(self) -> Deferred[ResultT]:
         """Return a Deferred that fires with the next result passed to `notify`."""
-        waiter: Deferred[T] = Deferred(self._remove_waiter)
+        waiter: Deferred[ResultT] = Deferred(self._remove_waiter)
         self._deferreds.append(waiter)
         return waiter
 
-    def _remove_waiter(self, waiter: Deferred[T]) -> None:
+    def _remove_waiter(self, waiter: Deferred[ResultT]) -> None:
         if waiter in self._deferreds:
             self._deferreds.remove(waiter)
 
-    def notify(self, result: T | Failure) -> None:
+    def notify(self, result: ResultT | Failure) -> None:
         """Fire all currently waiting Deferreds with ``result``."""
         waiters, self._deferreds = self._deferreds, []
         for waiter in waiters:
@@ -78,7 +78,7 @@ class OneShotSignal(Waiters[None]):
             self.notify(failure)
 
 
-def keep_referenced(owner: object, waiting: Deferred[T]) -> Deferred[T]:
+def keep_referenced(owner: object, waiting: Deferred[ResultT]) -> Deferred[ResultT]:
     """Keep ``owner`` from being garbage-collected until ``waiting`` fires."""
     return waiting.addBoth(lambda result, _: result, owner)
 

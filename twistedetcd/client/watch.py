@@ -141,7 +141,7 @@ class WatchStream:
     def __init__(self, channel: IChannel, clock: IReactorTime, request: WatchCreateRequest) -> None:
         self._channel = channel
         self._clock = clock
-        self._create_request = request
+        self._watch_create_request = request
         self._buffered_events: deque[Event] = deque()
         self._event_waiter: Deferred[Event | None] | None = None
         self._end_signal = OneShotSignal()
@@ -166,7 +166,7 @@ class WatchStream:
     def _open_stream(self) -> None:
         self._retry_timer = None
         request = WatchCreateRequest()
-        request.CopyFrom(self._create_request)
+        request.CopyFrom(self._watch_create_request)
         request.start_revision = self._received_revision + 1
         # Progress notifications keep `_received_revision` ahead of compaction on an idle range.
         request.progress_notify = True

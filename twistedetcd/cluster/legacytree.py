@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 from twistedetcd.cluster.member import Member
 
-_ZERO_TIME = "0001-01-01T00:00:00Z"
+_GO_ZERO_TIMESTAMP = "0001-01-01T00:00:00Z"
 _FORMAT_VERSION = 2  # of the format
 
 V2Tree = dict[str, "str | V2Tree"]
@@ -85,7 +85,7 @@ def _build_v2_node(path: str, content: str | V2Tree) -> dict[str, object]:
         "Path": path,
         "CreatedIndex": 0,
         "ModifiedIndex": 0,
-        "ExpireTime": _ZERO_TIME,
+        "ExpireTime": _GO_ZERO_TIMESTAMP,
         "Value": value,
         "Children": children,
     }

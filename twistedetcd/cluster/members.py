@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable
 
 from twistedetcd.cluster.member import Member, cluster_id, member_id
-from twistedetcd.cluster.roster import LEARNERS_MAX, Roster
+from twistedetcd.cluster.roster import LEARNERS_MAX, MemberRegistry
 from twistedetcd.cluster.version import Version
 from twistedetcd.errors import BackendError
 from twistedetcd.interfaces import IOverlay
@@ -24,11 +24,11 @@ from twistedetcd.schema import (
 
 __all__ = ["Cluster", "Member", "cluster_id", "member_id"]
 
-STORAGE_VERSION_SINCE = Version(3, 6)
+OLDEST_RECORDED_STORAGE_VERSION = Version(3, 6)
 """The first etcd version that records a storage version; a backend without one is treated as 3.5."""
 
 
-class Cluster(Roster):
+class Cluster(MemberRegistry):
     """
     The membership, cluster version, downgrade target and appliers.  Only committed entries change them.
 
@@ -89,7 +89,7 @@ class Cluster(Roster):
         """Store the cluster version and update the storage version to match."""
         self.version = version
         self._write_buffer.put(CLUSTER, CLUSTER_VERSION, version.encode())
-        if _is_version_older(version, STORAGE_VERSION_SINCE):
+        if _is_version_older(version, OLDEST_RECORDED_STORAGE_VERSION):
             self._write_buffer.delete(META, STORAGE_VERSION)
         else:
             self._write_buffer.put(META, STORAGE_VERSION, STORAGE_FORMAT)
@@ -103,7 +103,7 @@ class Cluster(Roster):
     def storage_version(self) -> str:
         """The backend's storage version, which follows the cluster version."""
         stored = self._write_buffer.get(META, STORAGE_VERSION)
-        return stored.decode() if stored else str(STORAGE_VERSION_SINCE.previous_minor)
+        return stored.decode() if stored else str(OLDEST_RECORDED_STORAGE_VERSION.previous_minor)
 
     def set_downgrade(self, target: str) -> None:
         """Store the downgrade target version; an empty target ends the downgrade."""

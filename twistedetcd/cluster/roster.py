@@ -37,7 +37,7 @@ def is_promotion(change: ConfChange) -> bool:
     return isinstance(fields, dict) and bool(fields.get("isPromote"))
 
 
-class Roster:
+class MemberRegistry:
     """
     A cluster's current members and the IDs of its removed members.
 
@@ -55,9 +55,9 @@ class Roster:
         self._members = {member.id: member for member in members}
         self._removed_ids = set(removed)
 
-    def copy(self) -> Roster:
+    def copy(self) -> MemberRegistry:
         """Return an independent, in-memory copy of the membership."""
-        return Roster(self.members, self._removed_ids, self._learners_max)
+        return MemberRegistry(self.members, self._removed_ids, self._learners_max)
 
     # Lookups.
 
@@ -117,7 +117,7 @@ class Roster:
             if change.type != ConfChangeType.REMOVE_NODE and not member.is_learner:
                 return MemberNotLearnerError()
             return None
-        urls = _member_from_context(change).peer_urls
+        urls = _member_from_conf_change(change).peer_urls
         in_use = self._is_peer_url_in_use(urls, node_id)
         if change.type == ConfChangeType.UPDATE_NODE:
             if member is None:
@@ -155,9 +155,9 @@ class Roster:
             self._remove_member(change.node_id)
         elif member is None:
             learner = change.type == ConfChangeType.ADD_LEARNER_NODE
-            self._store_member(_member_from_context(change)._replace(is_learner=learner))
+            self._store_member(_member_from_conf_change(change)._replace(is_learner=learner))
         elif change.type == ConfChangeType.UPDATE_NODE:
-            self._store_member(member._replace(peer_urls=_member_from_context(change).peer_urls))
+            self._store_member(member._replace(peer_urls=_member_from_conf_change(change).peer_urls))
         else:
             self._store_member(member._replace(is_learner=False))
         return None
@@ -170,7 +170,7 @@ class Roster:
         self._members[member.id] = member
 
 
-def _member_from_context(change: ConfChange) -> Member:
+def _member_from_conf_change(change: ConfChange) -> Member:
     member = Member.from_json(change.context)
     if member.id != change.node_id:
         raise ValueError(

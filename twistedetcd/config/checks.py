@@ -29,7 +29,7 @@ _STANDARD_LOG_OUTPUTS = ("default", "stderr", "stdout")
 BCRYPT_COST_MIN, BCRYPT_COST_MAX = 4, 31
 
 
-def validate_fields(fields: dict[str, Any], warnings: list[str]) -> None:
+def validate_config_fields(fields: dict[str, Any], warnings: list[str]) -> None:
     """
     Validate the fields of a `Config` against each other, and fill in derived values.
 

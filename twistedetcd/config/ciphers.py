@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from types import MappingProxyType
 
-_KEY_EXCHANGE_PREFIXES = {"ECDHE_ECDSA": "ECDHE-ECDSA-", "ECDHE_RSA": "ECDHE-RSA-", "RSA": ""}
+_OPENSSL_PREFIX_BY_KEY_EXCHANGE = {"ECDHE_ECDSA": "ECDHE-ECDSA-", "ECDHE_RSA": "ECDHE-RSA-", "RSA": ""}
 _OPENSSL_NAME_BY_CIPHER = {
     "AES_128_CBC_SHA": "AES128-SHA",
     "AES_256_CBC_SHA": "AES256-SHA",
@@ -19,15 +19,17 @@ _OPENSSL_NAME_BY_CIPHER = {
 
 CIPHER_SUITES = MappingProxyType(
     {
-        f"TLS_{exchange}_WITH_{cipher}": f"{start}{name}"
-        for exchange, start in _KEY_EXCHANGE_PREFIXES.items()
+        f"TLS_{key_exchange}_WITH_{cipher}": f"{openssl_prefix}{name}"
+        for key_exchange, openssl_prefix in _OPENSSL_PREFIX_BY_KEY_EXCHANGE.items()
         for cipher, name in _OPENSSL_NAME_BY_CIPHER.items()
     }
     # Go also accepts legacy names without the hash suffix.
     | {
-        f"TLS_{exchange}_WITH_CHACHA20_POLY1305{end}": f"{_KEY_EXCHANGE_PREFIXES[exchange]}CHACHA20-POLY1305"
-        for exchange in ("ECDHE_ECDSA", "ECDHE_RSA")
-        for end in ("", "_SHA256")
+        f"TLS_{key_exchange}_WITH_CHACHA20_POLY1305{hash_suffix}": (
+            f"{_OPENSSL_PREFIX_BY_KEY_EXCHANGE[key_exchange]}CHACHA20-POLY1305"
+        )
+        for key_exchange in ("ECDHE_ECDSA", "ECDHE_RSA")
+        for hash_suffix in ("", "_SHA256")
     }
     # TLS 1.3 suites are accepted, but are not configurable.
     | dict.fromkeys(("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"), "")

@@ -16,7 +16,7 @@ import yaml
 
 from twistedetcd.config.flagtable import FLAGS, Flag
 from twistedetcd.config.kinds import DURATION, FlagValue
-from twistedetcd.config.settings import Setting, did_you_mean, parse_flag_text
+from twistedetcd.config.settings import FlagSetting, did_you_mean_hint, parse_flag_text
 from twistedetcd.errors import ConfigError
 
 _TRANSPORT_SECURITY_KEYS = (
@@ -26,7 +26,7 @@ _TRANSPORT_SECURITY_KEYS = (
     "client-key-file",
     "client-cert-auth",
 )
-_KEYS_BY_SECTION: Mapping[str, Mapping[str, str]] = {
+_FLAG_NAMES_BY_YAML_SECTION: Mapping[str, Mapping[str, str]] = {
     "client-transport-security": {
         key: key for key in (*_TRANSPORT_SECURITY_KEYS, "trusted-ca-file", "auto-tls")
     }
@@ -49,7 +49,9 @@ _KEYS_BY_SECTION: Mapping[str, Mapping[str, str]] = {
     "discovery-config.client.auth": {"username": "discovery-user", "password": "discovery-password"},
 }
 _FLAG_BY_DOTTED_KEY = {
-    f"{section}.{key}": name for section, keys in _KEYS_BY_SECTION.items() for key, name in keys.items()
+    f"{section}.{key}": name
+    for section, keys in _FLAG_NAMES_BY_YAML_SECTION.items()
+    for key, name in keys.items()
 }
 _DOTTED_KEY_BY_FLAG = {name: path for path, name in _FLAG_BY_DOTTED_KEY.items()}
 """The dotted key of each flag that belongs in a nested section of the file."""
@@ -69,12 +71,12 @@ FILE_KEYS: Mapping[str, Flag] = MappingProxyType(
 )
 """The flag that each configuration file key sets.  Nested keys are joined with dots."""
 
-ReadFile = Callable[[str], bytes | str | IO[Any]]
+ReadFileFunction = Callable[[str], bytes | str | IO[Any]]
 """A function that takes a path and returns the file's contents or an open file."""
 
 _YAML_LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """Prefer libyaml, from which etcd's parser derives.  The pure-Python loader is slightly stricter."""
-_INNER_WHITESPACE = re.compile(r"(?<=\S)[ \t]+")
+_NON_INDENT_WHITESPACE_PATTERN = re.compile(r"(?<=\S)[ \t]+")
 _UNQUOTED_SCALAR_STYLES = (None, "")  # the styles of a scalar without quotes
 
 
@@ -86,7 +88,7 @@ class _ConfigFileEntry(NamedTuple):
     value: Any
 
 
-def read_file_settings(path: str, read_file: ReadFile, warnings: list[str]) -> dict[str, Setting]:
+def read_file_settings(path: str, read_file: ReadFileFunction, warnings: list[str]) -> dict[str, FlagSetting]:
     """
     Read the configuration file.
 
@@ -101,14 +103,16 @@ def read_file_settings(path: str, read_file: ReadFile, warnings: list[str]) -> d
     Raises:
         ConfigError: The file cannot be read, or contains an invalid value.
     """
-    settings: dict[str, Setting] = {}
+    settings: dict[str, FlagSetting] = {}
     for entry in _yaml_mapping_entries(_load_yaml(path, read_file, warnings), ""):
         source = f"{entry.key} in line {entry.line} of the config file"
         flag = FILE_KEYS.get(entry.key.lower())
         if flag is None:
-            if entry.value.value != "" or entry.key.lower() not in _KEYS_BY_SECTION:
+            if entry.value.value != "" or entry.key.lower() not in _FLAG_NAMES_BY_YAML_SECTION:
                 nested_key = _DOTTED_KEY_BY_FLAG.get(entry.key.lower())
-                hint = f"; did you mean {nested_key}?" if nested_key else did_you_mean(entry.key, FILE_KEYS)
+                hint = (
+                    f"; did you mean {nested_key}?" if nested_key else did_you_mean_hint(entry.key, FILE_KEYS)
+                )
                 warnings.append(f"{source} is an unknown key and is ignored{hint}")
             continue
         try:
@@ -118,11 +122,11 @@ def read_file_settings(path: str, read_file: ReadFile, warnings: list[str]) -> d
         if value is not None:
             if flag.name in settings:
                 warnings.append(f"{source} overrides {settings[flag.name].source}")
-            settings[flag.name] = Setting(flag, value, source)
+            settings[flag.name] = FlagSetting(flag, value, source)
     return settings
 
 
-def _load_yaml(path: str, read_file: ReadFile, warnings: list[str]) -> Any:
+def _load_yaml(path: str, read_file: ReadFileFunction, warnings: list[str]) -> Any:
     """Return the root node of the file's first YAML document, or ``None`` if the file is empty."""
     try:
         content = read_file(path)
@@ -134,7 +138,7 @@ def _load_yaml(path: str, read_file: ReadFile, warnings: list[str]) -> Any:
     text = content if isinstance(content, str) else _decode_text(path, content)
     if _YAML_LOADER is yaml.SafeLoader:
         # The pure-Python loader rejects tabs between words, which libyaml accepts.
-        text = _INNER_WHITESPACE.sub(lambda blanks: " " * len(blanks[0]), text)
+        text = _NON_INDENT_WHITESPACE_PATTERN.sub(lambda blanks: " " * len(blanks[0]), text)
     loader = _YAML_LOADER(text)
     try:
         root = loader.get_node() if loader.check_node() else None

@@ -15,9 +15,9 @@ from types import MappingProxyType
 
 from twistedetcd.config.gates import FEATURE_GATES_TYPE
 from twistedetcd.config.kinds import (
-    ANY_VALUE_TYPE,
     BOOL,
     DURATION,
+    IGNORED_FLAG_TYPE,
     INT,
     LIST,
     MILLISECONDS,
@@ -49,7 +49,7 @@ class Flag:
         kind: The value type.
         default: The default value in command-line syntax.
         help: A self-contained description; empty if the flag is unsupported.
-        value_if_zero: The value to substitute when the flag is zero or empty, if any.
+        fallback_if_zero: The value to substitute when the flag is zero or empty, if any.
         ignored: Whether the flag is obsolete, and accepted only so that old scripts work.
         replaced_by: For a deprecated name, the flag that replaces it.
         feature_gate: For a deprecated boolean flag, the feature gate that replaces it.
@@ -61,7 +61,7 @@ class Flag:
     kind: ValueType
     default: str = ""
     help: str = ""
-    value_if_zero: str | None = None
+    fallback_if_zero: str | None = None
     ignored: bool = False
     replaced_by: str | None = None
     feature_gate: str = ""
@@ -71,7 +71,7 @@ class Flag:
     @property
     def config_field(self) -> str:
         """The name of the `Config` field that this flag sets."""
-        return self.name.replace("-", "_") + self.kind.field_suffix
+        return self.name.replace("-", "_") + self.kind.config_field_suffix
 
     @property
     def default_value(self) -> FlagValue:
@@ -79,8 +79,8 @@ class Flag:
         return self.effective_value(self.kind.parse(self.default))
 
     def effective_value(self, value: FlagValue) -> FlagValue:
-        """Return the flag's effective value: ``value``, or ``Flag.value_if_zero`` if 0 or empty."""
-        return value if value or self.value_if_zero is None else self.kind.parse(self.value_if_zero)
+        """Return the flag's effective value: ``value``, or ``Flag.fallback_if_zero`` if 0 or empty."""
+        return value if value or self.fallback_if_zero is None else self.kind.parse(self.fallback_if_zero)
 
 
 DEFAULT_PEER_URL = "http://localhost:2380"
@@ -128,7 +128,7 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 OPTIONAL_URLS_TYPE,
                 DEFAULT_PEER_URL,
                 "URLs on which to accept connections from other members.",
-                value_if_zero=DEFAULT_PEER_URL,
+                fallback_if_zero=DEFAULT_PEER_URL,
             ),
             Flag(
                 "listen-client-urls",
@@ -136,7 +136,7 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 DEFAULT_CLIENT_URL,
                 "URLs on which to accept clients; port 0 picks a free port. Requires "
                 "--advertise-client-urls.",
-                value_if_zero=DEFAULT_CLIENT_URL,
+                fallback_if_zero=DEFAULT_CLIENT_URL,
             ),
             Flag(
                 "listen-client-http-urls",
@@ -167,14 +167,14 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 UINT,
                 "10000",
                 "Entries applied between Raft snapshots.",
-                value_if_zero="10000",
+                fallback_if_zero="10000",
             ),
             Flag(
                 "snapshot-catchup-entries",
                 UINT,
                 "5000",
                 "Applied entries kept in memory so that slow followers can catch up without a snapshot.",
-                value_if_zero="5000",
+                fallback_if_zero="5000",
             ),
             Flag("max-snapshots", UINT, "5", "Number of Raft snapshot files to keep; 0 keeps all."),
             Flag("max-wals", UINT, "5", "Number of WAL segment files to keep; 0 keeps all."),
@@ -185,49 +185,49 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 UINT32,
                 "0",
                 "Limit on concurrent RPCs per client connection.",
-                value_if_zero="4294967295",
+                fallback_if_zero="4294967295",
             ),
             Flag(
                 "grpc-keepalive-min-time",
                 DURATION,
                 "5s",
                 "Shortest allowed interval between client pings; clients that ping faster are disconnected.",
-                value_if_zero="5m",
+                fallback_if_zero="5m",
             ),
             Flag(
                 "grpc-keepalive-interval",
                 DURATION,
                 "2h",
                 "Idle time after which the server pings a client.",
-                value_if_zero="2h",
+                fallback_if_zero="2h",
             ),
             Flag(
                 "grpc-keepalive-timeout",
                 DURATION,
                 "20s",
                 "Time to wait for a keepalive reply before closing a client connection.",
-                value_if_zero="20s",
+                fallback_if_zero="20s",
             ),
             Flag(
                 "watch-progress-notify-interval",
                 DURATION,
                 "0",
                 "Interval between progress notifications to idle watches that request them.",
-                value_if_zero="10m",
+                fallback_if_zero="10m",
             ),
             Flag(
                 "backend-batch-interval",
                 DURATION,
                 "0",
                 "Longest time that writes are batched before a backend commit.",
-                value_if_zero="100ms",
+                fallback_if_zero="100ms",
             ),
             Flag(
                 "backend-batch-limit",
                 INT,
                 "0",
                 "Operations batched per backend commit.",
-                value_if_zero="10000",
+                fallback_if_zero="10000",
             ),
             Flag(
                 "v2-deprecation",
@@ -243,7 +243,7 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "5s",
                 "Time after which a silent peer connection is closed. The lower of this and "
                 "--raft-write-timeout applies, but at least 5s.",
-                value_if_zero="5s",
+                fallback_if_zero="5s",
             ),
             Flag(
                 "raft-write-timeout",
@@ -251,7 +251,7 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "5s",
                 "Time after which a stalled peer connection is closed. The lower of this and "
                 "--raft-read-timeout applies, but at least 5s.",
-                value_if_zero="5s",
+                fallback_if_zero="5s",
             ),
         ),
         "Clustering": (
@@ -260,14 +260,14 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 OPTIONAL_URLS_TYPE,
                 DEFAULT_PEER_URL,
                 "URLs that other members use to reach this member.",
-                value_if_zero=DEFAULT_PEER_URL,
+                fallback_if_zero=DEFAULT_PEER_URL,
             ),
             Flag(
                 "advertise-client-urls",
                 OPTIONAL_URLS_TYPE,
                 DEFAULT_CLIENT_URL,
                 "URLs that clients use to reach this member, as published in the member list.",
-                value_if_zero=DEFAULT_CLIENT_URL,
+                fallback_if_zero=DEFAULT_CLIENT_URL,
             ),
             Flag(
                 "initial-cluster",
@@ -427,14 +427,14 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "simple",
                 "Type of authentication token: simple, or "
                 "jwt,sign-method=ALGORITHM,priv-key=FILE,pub-key=FILE,ttl=5m.",
-                value_if_zero="simple",
+                fallback_if_zero="simple",
             ),
             Flag(
                 "auth-token-ttl",
                 UINT,
                 "300",
                 "Seconds until an unused simple token expires.",
-                value_if_zero="300",
+                fallback_if_zero="300",
             ),
             Flag("bcrypt-cost", UINT, "10", "Work factor for hashing passwords with bcrypt, 4 to 31."),
             Flag("user-requests-per-second", UINT, "0", "Per-user rate limit on this member; 0 disables it."),
@@ -461,7 +461,7 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 DURATION,
                 "0",
                 "Log a warning for unary RPCs whose total latency exceeds this.",
-                value_if_zero="300ms",
+                fallback_if_zero="300ms",
             ),
         ),
         "Logging": (
@@ -470,14 +470,14 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 LOG_LEVEL_TYPE,
                 "info",
                 "Lowest severity of messages to log.",
-                value_if_zero="info",
+                fallback_if_zero="info",
             ),
             Flag(
                 "log-format",
                 LOG_FORMAT_TYPE,
                 "json",
                 "Format of log lines: json or console.",
-                value_if_zero="json",
+                fallback_if_zero="json",
             ),
             Flag(
                 "log-outputs",
@@ -485,7 +485,7 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "default",
                 "Log destinations: stderr, stdout or file paths. Both default and systemd/journal mean "
                 "stderr.",
-                value_if_zero="default",
+                fallback_if_zero="default",
             ),
             Flag(
                 "enable-log-rotation",
@@ -574,7 +574,7 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "0",
                 "History that automatic compaction keeps: a duration such as 8h, or a number of revisions "
                 "(see --auto-compaction-mode); 0 disables it.",
-                value_if_zero="0",
+                fallback_if_zero="0",
             ),
             Flag(
                 "auto-compaction-mode",
@@ -588,14 +588,14 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 INT,
                 "0",
                 "Revisions deleted per compaction batch.",
-                value_if_zero="1000",
+                fallback_if_zero="1000",
             ),
             Flag(
                 "compaction-sleep-interval",
                 DURATION,
                 "0",
                 "Pause between compaction batches.",
-                value_if_zero="10ms",
+                fallback_if_zero="10ms",
             ),
         ),
         "Backup": (
@@ -666,7 +666,7 @@ _UNSUPPORTED_FLAGS = (
         "backend-bbolt-freelist-type",
         STRING,
         "map",
-        value_if_zero="map",
+        fallback_if_zero="map",
         no_effect_reason="the backend is not bbolt",
     ),
     # Deprecated flags that were replaced by feature gates.
@@ -709,7 +709,7 @@ def _build_flag_table() -> Mapping[str, Flag]:
         for group in (*SUPPORTED_FLAGS.values(), FLAGS_WITHOUT_CONFIG_FIELD, _UNSUPPORTED_FLAGS)
         for flag in group
     }
-    table |= {name: Flag(name, ANY_VALUE_TYPE, ignored=True) for name in _IGNORED_FLAGS.split()}
+    table |= {name: Flag(name, IGNORED_FLAG_TYPE, ignored=True) for name in _IGNORED_FLAGS.split()}
     for name in _FORMERLY_EXPERIMENTAL_FLAGS.split():
         old = f"experimental-{name}"
         table[old] = Flag(old, table[name].kind, table[name].default, replaced_by=name)

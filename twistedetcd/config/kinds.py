@@ -37,7 +37,7 @@ class ValueType:
         placeholder: The placeholder for a value in the help text.
         parse: Converts text to a value, or raises `ValueError` with the reason.
         is_switch: Whether the flag means true when given without a value.
-        field_suffix: The suffix of the field's name in `Config`.
+        config_field_suffix: The suffix of the field's name in `Config`.
         is_text: Whether the value is a free-form string, in which surrounding whitespace is kept.
         is_list: Whether the configuration file may give the value as a YAML list.
         is_signed: Whether negative numbers are allowed.
@@ -46,7 +46,7 @@ class ValueType:
     placeholder: str
     parse: Callable[[str], FlagValue]
     is_switch: bool = False
-    field_suffix: str = ""
+    config_field_suffix: str = ""
     is_text: bool = False
     is_list: bool = False
     is_signed: bool = False
@@ -81,7 +81,7 @@ def _parse_whole_number(text: str) -> int:
     return int(number)
 
 
-def integer_type(minimum: int, maximum: int, field_suffix: str = "") -> ValueType:
+def integer_type(minimum: int, maximum: int, config_field_suffix: str = "") -> ValueType:
     """Return the value type for integers from ``minimum`` to ``maximum`` inclusive."""
 
     def parse(text: str) -> FlagValue:
@@ -90,7 +90,7 @@ def integer_type(minimum: int, maximum: int, field_suffix: str = "") -> ValueTyp
             raise ValueError(f"must be between {minimum} and {maximum}")
         return number
 
-    return ValueType("N", parse, field_suffix=field_suffix)
+    return ValueType("N", parse, config_field_suffix=config_field_suffix)
 
 
 def parse_duration(text: str) -> int:
@@ -171,8 +171,8 @@ BOOL = ValueType("true|false", to_bool, is_switch=True)
 INT = integer_type(-INT_MAX - 1, INT_MAX)
 UINT = integer_type(0, UINT_MAX)
 UINT32 = integer_type(0, UINT32_MAX)
-MILLISECONDS = integer_type(0, UINT_MAX, field_suffix="_ms")
-DURATION = ValueType("DURATION", parse_duration, field_suffix="_seconds")
+MILLISECONDS = integer_type(0, UINT_MAX, config_field_suffix="_ms")
+DURATION = ValueType("DURATION", parse_duration, config_field_suffix="_seconds")
 LIST = ValueType("A,B", _parse_list, is_list=True)
 URLS = ValueType("URL,URL", parse_urls, is_list=True)
-ANY_VALUE_TYPE = ValueType("TEXT", str, is_switch=True, is_text=True)
+IGNORED_FLAG_TYPE = ValueType("TEXT", str, is_switch=True, is_text=True)

@@ -27,7 +27,7 @@ def version_text() -> str:
     )
 
 
-def plugins_text() -> str:
+def list_plugins_text() -> str:
     """Return the ``--list-plugins`` output: the installed plugins and their options, grouped by flag."""
     lines = []
     for flag, (interface, kind) in PLUGIN_FLAGS.items():
@@ -116,7 +116,7 @@ def flags_markdown() -> str:
 
 
 def _default_shown_in_help(flag: Flag) -> str:
-    return flag.value_if_zero if flag.value_if_zero and flag.default == "0" else flag.default
+    return flag.fallback_if_zero if flag.fallback_if_zero and flag.default == "0" else flag.default
 
 
 def _as_inline_code(text: str) -> str:

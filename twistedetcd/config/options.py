@@ -8,7 +8,7 @@ from os import PathLike, fsdecode
 from typing import TypedDict
 
 
-def as_flags(options: Mapping[str, object]) -> list[str]:
+def options_to_arguments(options: Mapping[str, object]) -> list[str]:
     """Return the command-line arguments for keyword options, omitting those that are ``None``."""
     return [
         f"--{name.replace('_', '-')}={_format_flag_value(value)}"

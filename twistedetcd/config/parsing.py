@@ -12,19 +12,34 @@ from os import PathLike
 from typing import Any, Literal, NamedTuple, Unpack
 from urllib.parse import urlsplit
 
-from twistedetcd.config.checks import validate_fields
-from twistedetcd.config.file import FILE_KEYS, ReadFile, read_file_settings
+from twistedetcd.config.checks import validate_config_fields
+from twistedetcd.config.file import FILE_KEYS, ReadFileFunction, read_file_settings
 from twistedetcd.config.flagtable import DEFAULT_LOG_ROTATION, FLAGS, SUPPORTED_FLAGS, Flag, FlagValue
 from twistedetcd.config.gates import FEATURE_GATES
-from twistedetcd.config.manual import ETCD_VERSION, help_text, plugins_text, version_text
-from twistedetcd.config.options import Options, as_flags
-from twistedetcd.config.settings import Setting, did_you_mean, env_var_name, is_quoted, parse_flag_text
+from twistedetcd.config.manual import ETCD_VERSION, help_text, list_plugins_text, version_text
+from twistedetcd.config.options import Options, options_to_arguments
+from twistedetcd.config.settings import (
+    FlagSetting,
+    did_you_mean_hint,
+    env_var_name,
+    is_quoted,
+    parse_flag_text,
+)
 from twistedetcd.config.tokens import SignedTokenOptions, parse_auth_token
 from twistedetcd.errors import ConfigError, UsageError
 
 NANOSECONDS_PER_SECOND = 10**9
 
-__all__ = ["ETCD_VERSION", "FILE_KEYS", "Address", "Config", "EarlyExit", "ReadFile", "address", "help_text"]
+__all__ = [
+    "ETCD_VERSION",
+    "FILE_KEYS",
+    "Address",
+    "Config",
+    "EarlyExit",
+    "ReadFileFunction",
+    "address",
+    "help_text",
+]
 __all__ += ["env_var_name", "parse", "version_text"]
 
 
@@ -198,14 +213,14 @@ class Config:
         Raises:
             ConfigError: An option is unknown or invalid, exactly as its flag would be.
         """
-        return parse(as_flags(options), {}, open)
+        return parse(options_to_arguments(options), {}, open)
 
     @staticmethod
     def from_file(path: str | PathLike[str]) -> Config:
         """Read a YAML configuration file, as ``--config-file`` does, or raise `ConfigError`."""
         if not path:
             raise ConfigError("the path of the configuration file is empty")
-        return parse(as_flags({"config_file": path}), {}, open)
+        return parse(options_to_arguments({"config_file": path}), {}, open)
 
     @property
     def tick_seconds(self) -> float:
@@ -253,7 +268,7 @@ class Config:
         return tuple(map(address, self.listen_metrics_urls))
 
 
-_SettingsByFlag = dict[str, Setting]  # by the flag's name
+_SettingsByFlag = dict[str, FlagSetting]  # by the flag's name
 
 _UNSUPPORTED_SUBCOMMANDS = {
     "grpc-proxy": "the gRPC proxy is not part of twistedetcd; use etcd's `etcd grpc-proxy start`, which "
@@ -262,7 +277,7 @@ _UNSUPPORTED_SUBCOMMANDS = {
 """The error message for each etcd subcommand that is not implemented."""
 
 
-def parse(arguments: Sequence[str], environment: Mapping[str, str], read_file: ReadFile) -> Config:
+def parse(arguments: Sequence[str], environment: Mapping[str, str], read_file: ReadFileFunction) -> Config:
     """
     Parse and validate a member's configuration.
 
@@ -284,13 +299,15 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str], read_file: R
         raise type(error)(_escape_unprintable(str(error))) from error
 
 
-def _parse_config(arguments: Sequence[str], environment: Mapping[str, str], read_file: ReadFile) -> Config:
+def _parse_config(
+    arguments: Sequence[str], environment: Mapping[str, str], read_file: ReadFileFunction
+) -> Config:
     warnings: list[str] = []
     settings = _settings_from_arguments(arguments)
     if _setting_value(settings, "version"):
         raise EarlyExit(version_text())
     if _setting_value(settings, "list-plugins"):
-        raise EarlyExit(plugins_text())
+        raise EarlyExit(list_plugins_text())
     path = _setting_value(settings, "config-file") or environment.get(env_var_name("config-file"))
     if path:
         settings = read_file_settings(str(path), read_file, warnings)
@@ -301,7 +318,7 @@ def _parse_config(arguments: Sequence[str], environment: Mapping[str, str], read
                 "--advertise-client-urls is required when --listen-client-urls is set explicitly"
             )
     fields = _build_config_fields(settings, warnings)
-    validate_fields(fields, warnings)
+    validate_config_fields(fields, warnings)
     return Config(**fields, config_file=str(path or ""), warnings=tuple(warnings))
 
 
@@ -341,7 +358,7 @@ def _settings_from_arguments(arguments: Sequence[str]) -> _SettingsByFlag:
         if name in ("h", "help"):
             raise EarlyExit(help_text())
         if name not in FLAGS:
-            hint = did_you_mean(name, FLAGS, "--")
+            hint = did_you_mean_hint(name, FLAGS, "--")
             raise UsageError(f"flag provided but not defined: -{name}{hint}")
         flag = FLAGS[name]
         if not has_value and flag.kind.is_switch:
@@ -351,7 +368,7 @@ def _settings_from_arguments(arguments: Sequence[str]) -> _SettingsByFlag:
                 raise UsageError(f"flag needs an argument: -{name}")
             text = rest.pop(0)
         try:
-            settings[name] = Setting(flag, parse_flag_text(flag, text), f"--{name}")
+            settings[name] = FlagSetting(flag, parse_flag_text(flag, text), f"--{name}")
         except ValueError as error:
             raise UsageError(f'invalid value "{text}" for flag -{name}: {error}') from error
     if rest:
@@ -369,7 +386,7 @@ def _settings_from_environment(
             continue
         flag = flags.get(name)
         if flag is None:
-            warnings.append(f"unrecognized environment variable {name}{did_you_mean(name, flags)}")
+            warnings.append(f"unrecognized environment variable {name}{did_you_mean_hint(name, flags)}")
         elif flag.name == "version":
             warnings.append(f"{name} is ignored: --version works only on the command line")
         elif flag.name in arguments:
@@ -381,7 +398,7 @@ def _settings_from_environment(
             if is_quoted(text):
                 warnings.append(f"the value of {name} includes literal quotes; Docker does not strip them")
             try:
-                settings[flag.name] = Setting(flag, parse_flag_text(flag, text), name)
+                settings[flag.name] = FlagSetting(flag, parse_flag_text(flag, text), name)
             except ValueError as error:
                 raise ConfigError(f'invalid value "{text}" for {name}: {error}') from error
     return settings
@@ -422,7 +439,9 @@ def _build_config_fields(settings: _SettingsByFlag, warnings: list[str]) -> dict
     return {flag.config_field: _convert_to_field_unit(flag, values[flag.name]) for flag in flags}
 
 
-def _deprecated_flag_to_gate(setting: Setting, settings: _SettingsByFlag, warnings: list[str]) -> tuple[str]:
+def _deprecated_flag_to_gate(
+    setting: FlagSetting, settings: _SettingsByFlag, warnings: list[str]
+) -> tuple[str]:
     """Translate a deprecated boolean flag to its feature gate setting."""
     gate = setting.flag.feature_gate
     changed = f"{gate}={str(setting.value).lower()}"
@@ -461,6 +480,6 @@ def _convert_to_field_unit(flag: Flag, value: FlagValue) -> FlagValue | float:
         raise ConfigError(f"--{flag.name} must not be negative")
     return (
         value / NANOSECONDS_PER_SECOND
-        if isinstance(value, int) and flag.kind.field_suffix == "_seconds"
+        if isinstance(value, int) and flag.kind.config_field_suffix == "_seconds"
         else value
     )

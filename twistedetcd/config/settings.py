@@ -14,7 +14,7 @@ _SUGGESTION_SIMILARITY_MIN = 0.7
 
 
 @dataclass(frozen=True, slots=True)
-class Setting:
+class FlagSetting:
     """
     A flag value set by the operator.
 
@@ -49,7 +49,7 @@ def is_quoted(text: str) -> bool:
     return len(text) > 1 and text[0] == text[-1] and text[0] in "'\""
 
 
-def did_you_mean(name: str, known: Mapping[str, Flag], prefix: str = "") -> str:
+def did_you_mean_hint(name: str, known: Mapping[str, Flag], prefix: str = "") -> str:
     """Return a "did you mean" hint with the most similar supported flag, or an empty string."""
     by_normalized_name = {
         _normalize_flag_name(known_name): known_name for known_name, flag in known.items() if flag.help

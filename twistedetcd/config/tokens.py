@@ -11,7 +11,7 @@ SIGNING_METHODS = (
     *("ES256", "ES384", "ES512", "EdDSA", "HS256", "HS384", "HS512"),
 )
 _JWT_OPTIONS = ("sign-method", "priv-key", "pub-key", "ttl")
-_DEFAULT_TTL = "5m"
+_DEFAULT_JWT_TTL = "5m"
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,7 @@ def parse_auth_token(text: str) -> SignedTokenOptions | None:
     )
     if method is None:
         raise ValueError(f"the jwt token type needs a sign-method, one of {', '.join(SIGNING_METHODS)}")
-    ttl = parse_duration(options["ttl"] or _DEFAULT_TTL)
+    ttl = parse_duration(options["ttl"] or _DEFAULT_JWT_TTL)
     if ttl <= 0:
         raise ValueError("the jwt token type needs a ttl above zero")
     return SignedTokenOptions(method, options["priv-key"], options["pub-key"], ttl / 10**9)

@@ -43,7 +43,7 @@ class DataDirectory:
         capabilities: The cache of the peers' capabilities.
         revision_times: The time index.
         backup_timeline: The state of the continuous backup.
-        peer_addresses_checked: Exists if peers must connect from an address in their certificate.
+        peer_address_check_marker: Exists if peers must connect from an address in their certificate.
         certificates: The directory of self-signed certificates.
     """
 
@@ -63,7 +63,7 @@ class DataDirectory:
         self.capabilities = os.path.join(member, "capabilities")
         self.revision_times = os.path.join(member, "revision-times")
         self.backup_timeline = os.path.join(member, "backup-timeline")
-        self.peer_addresses_checked = os.path.join(member, "peer-addresses-checked")
+        self.peer_address_check_marker = os.path.join(member, "peer-addresses-checked")
         self.certificates = os.path.join(path, "fixtures")
 
     @classmethod
@@ -125,12 +125,12 @@ class DataDirectory:
 
         with ExitStack() as stack:
             stack.enter_context(self._locked_directory(data, "data-dir", self.path))
-            if self._list_user_entries(data) - {staging, wal, *wal.parents}:
+            if self._list_without_lost_found(data) - {staging, wal, *wal.parents}:
                 raise _not_empty_error("data-dir", self.path)
             if is_wal_separate:
                 stack.enter_context(self._locked_directory(wal, "wal-dir", self._wal_dir))
             staged._discard_staged_member()
-            if is_wal_separate and self._list_user_entries(wal):
+            if is_wal_separate and self._list_without_lost_found(wal):
                 raise _not_empty_error("wal-dir", self._wal_dir)
             stack.callback(staged._discard_staged_member)
             files.make_directory(staged.member)
@@ -176,7 +176,7 @@ class DataDirectory:
                 if is_new and not files.list(path):
                     directory.rmdir()
 
-    def _list_user_entries(self, directory: Path) -> set[Path]:
+    def _list_without_lost_found(self, directory: Path) -> set[Path]:
         """Return the entries of a directory, except what a newly formatted volume contains."""
         return {directory / name for name in self.files.list(str(directory)) if name != "lost+found"}
 

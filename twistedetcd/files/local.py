@@ -19,7 +19,7 @@ DIRECTORY_MODE = 0o700
 FILE_MODE = 0o600
 _F_OFD_SETLK = 37  # not exported by every build of Python
 # Linux's struct flock starts with the lock type; zeros in the other fields select the whole file.
-_WRITE_LOCK_STRUCT = struct.pack("h62x", fcntl.F_WRLCK)
+_FCNTL_WRITE_LOCK_STRUCT = struct.pack("h62x", fcntl.F_WRLCK)
 
 
 @contextmanager
@@ -94,7 +94,7 @@ class LocalFile:
         fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         if sys.platform == "linux":
             try:
-                fcntl.fcntl(self._descriptor, _F_OFD_SETLK, _WRITE_LOCK_STRUCT)
+                fcntl.fcntl(self._descriptor, _F_OFD_SETLK, _FCNTL_WRITE_LOCK_STRUCT)
             except OSError as error:
                 if error.errno != errno.EINVAL:  # Without kernel support, etcd uses flock too.
                     raise

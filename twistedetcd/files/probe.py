@@ -8,22 +8,22 @@ from statistics import median
 
 from twistedetcd.interfaces import IFiles
 
-SYNC_COUNT = 5
-_PROBE_BLOCK = bytes(4096)  # roughly one WAL write under load
+FSYNC_SAMPLE_COUNT = 5
+_FSYNC_PROBE_DATA = bytes(4096)  # roughly one WAL write under load
 
 
 def median_sync_seconds(files: IFiles, directory: str, seconds: Callable[[], float]) -> float:
     """
-    Return the median latency of `SYNC_COUNT` writes with fsync to a temporary file in ``directory``.  Blocks.
+    Return the median latency of `FSYNC_SAMPLE_COUNT` fsyncs of a temporary file in ``directory``.  Blocks.
     """
     path = os.path.join(directory, "probe.tmp")
     files.remove(path)
     file = files.open(path, create=True)
     try:
         latencies = []
-        for _ in range(SYNC_COUNT):
+        for _ in range(FSYNC_SAMPLE_COUNT):
             started_at = seconds()
-            file.write(0, _PROBE_BLOCK)
+            file.write(0, _FSYNC_PROBE_DATA)
             file.sync()
             latencies.append(seconds() - started_at)
     finally:

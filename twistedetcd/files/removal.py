@@ -30,13 +30,13 @@ def remove_gradually(path: str) -> None:
     else:
         with open(path, "r+b", buffering=0) as file:
             os.remove(path)  # First, so that the file cannot be opened or linked after the check.
-            if _is_last_reference(file.fileno()):
+            if _is_last_file_reference(file.fileno()):
                 for length in range(size - TRUNCATE_STEP_BYTES, 0, -TRUNCATE_STEP_BYTES):
                     file.truncate(length)
                     time.sleep(TRUNCATE_PAUSE_SECONDS)
 
 
-def _is_last_reference(descriptor: int) -> bool:
+def _is_last_file_reference(descriptor: int) -> bool:
     """Return whether it is certain that a file has no name and is not open anywhere else."""
     if sys.platform != "linux" or os.fstat(descriptor).st_nlink:
         return False

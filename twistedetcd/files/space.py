@@ -11,7 +11,7 @@ WAL_RESERVE_BYTES: Final = 32_000_000
 """Space that a copy must leave free: two WAL segments."""
 
 
-def reserve_bytes_for(store_bytes: int) -> int:
+def free_space_reserve_bytes(store_bytes: int) -> int:
     """
     Return the space that a copy of a store of this size must leave free.
 

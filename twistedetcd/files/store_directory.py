@@ -69,7 +69,7 @@ class StoreDirectory:
         """Return the names of the store subdirectories."""
         return [name for name in self.files.list(self.path) if subdirectory_number(name)]
 
-    def write_marker(self, location: StoreLocation | None) -> None:
+    def write_backend_marker(self, location: StoreLocation | None) -> None:
         """Durably record the active store, or remove the marker file if ``location`` is `None`."""
         if location is None:
             self.files.remove(self.marker)
@@ -86,7 +86,7 @@ class StoreDirectory:
         sync_tree(self.files, path)
         self.sync()
 
-    def rename_to_entry(self, source: str, name: str) -> None:
+    def rename_into_directory(self, source: str, name: str) -> None:
         """Durably rename a path in or below this directory to the entry ``name``, replacing any file."""
         rename_durably(self.files, source, self.child(name))
 
@@ -95,7 +95,7 @@ class StoreDirectory:
         existing_names = self.files.list(self.path)
         names = (f"{DATABASE_FILE}.etcd-{number}" for number in count(1))
         name = next(one for one in names if one not in existing_names)
-        self.rename_to_entry(self.database, name)
+        self.rename_into_directory(self.database, name)
         return self.child(name)
 
     @contextmanager

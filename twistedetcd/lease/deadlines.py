@@ -8,7 +8,7 @@ from struct import Struct
 from twistedetcd.util.trees import OOTreeSet
 
 _DEADLINE_STRUCT = Struct(">dq")  # non-negative big-endian doubles sort bytewise in numeric order
-_LAST_SORTING_ID = -1  # all bits set, so it sorts last among equal deadlines
+_HIGHEST_PACKED_LEASE_ID = -1  # all bits set, so it sorts last among equal deadlines
 
 
 class DeadlineQueue:
@@ -30,5 +30,5 @@ class DeadlineQueue:
 
     def due(self, now: float, limit: int) -> list[tuple[float, int]]:
         """Return up to ``limit`` (deadline, lease ID) pairs due by ``now``, without removing them."""
-        items = self._packed_deadlines.keys(None, _DEADLINE_STRUCT.pack(now, _LAST_SORTING_ID))
+        items = self._packed_deadlines.keys(None, _DEADLINE_STRUCT.pack(now, _HIGHEST_PACKED_LEASE_ID))
         return [_DEADLINE_STRUCT.unpack(item) for item in islice(items, limit)]

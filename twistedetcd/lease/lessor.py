@@ -26,7 +26,9 @@ from twistedetcd.util.statistics import Histogram
 
 TTL_MAX_SECONDS = 9_000_000_000
 EXPIRY_SCAN_LEASES_MAX = 5000  # leases examined per expiry scan
-EXPIRY_SPREAD_LEASES_MIN = 1000  # a new leader spreads out expiry times if it has at least this many leases
+LEASES_TO_STAGGER_EXPIRY_MIN = (
+    1000  # a new leader spreads out expiry times if it has at least this many leases
+)
 EXPIRIES_PER_SECOND_MAX = 750  # expiry rate after spreading; three quarters of the revocation rate limit
 _LEASES_PER_SLICE = 1000
 _NO_PRIMARY_EPOCH: Final = 0  # the era of a lease whose expiry this member has never tracked
@@ -92,7 +94,7 @@ class Lessor:
         self.lease_of: Mapping[bytes, int] = self._attachments.lease_of
         self.primary = False
         self._primary_epoch = _NO_PRIMARY_EPOCH + 1
-        self._inherited_ttl_start = 0.0  # the TTLs of leases inherited at `promote` start at this time
+        self._inherited_ttl_start_time = 0.0  # the TTLs of leases inherited at `promote` start at this time
         self._expiry_queue = DeadlineQueue()
         self._checkpoint_queue = DeadlineQueue()
         self.granted: list[int] = []
@@ -190,7 +192,7 @@ class Lessor:
     def promote(self, now: float, extend_seconds: float) -> Work[None]:
         self.demote()
         self.primary = True
-        self._inherited_ttl_start = now + extend_seconds
+        self._inherited_ttl_start_time = now + extend_seconds
         return self._schedule_all_expiries(now, self._primary_epoch)
 
     def demote(self) -> None:
@@ -202,10 +204,14 @@ class Lessor:
     def _schedule_all_expiries(self, now: float, era: int) -> Work[None]:
         leases = self._leases
         limiter = (
-            ExpiryRateLimiter(EXPIRIES_PER_SECOND_MAX) if len(leases) >= EXPIRY_SPREAD_LEASES_MIN else None
+            ExpiryRateLimiter(EXPIRIES_PER_SECOND_MAX)
+            if len(leases) >= LEASES_TO_STAGGER_EXPIRY_MIN
+            else None
         )
         found = list(leases.values())
-        expiries = yield from sort_by_expiry((self._inherited_expiry(lease), lease.id) for lease in found)
+        expiries = yield from sort_by_expiry(
+            (self._inherited_lease_expiry(lease), lease.id) for lease in found
+        )
         for number, (expiry, lease_id) in enumerate(expiries, 1):
             if self._primary_epoch != era:
                 return  # this member has lost its leadership since; it may have regained it
@@ -217,9 +223,9 @@ class Lessor:
             if number % _LEASES_PER_SLICE == 0:
                 yield
 
-    def _inherited_expiry(self, lease: _Lease) -> float:
+    def _inherited_lease_expiry(self, lease: _Lease) -> float:
         """Return when a lease inherited from the previous leader expires, unless it is renewed."""
-        return self._inherited_ttl_start + (lease.remaining_ttl or lease.ttl)
+        return self._inherited_ttl_start_time + (lease.remaining_ttl or lease.ttl)
 
     def _set_expiry(self, lease: _Lease, expiry: float, now: float) -> None:
         """Set a lease's expiry time, which never decreases within one period of leadership."""
@@ -270,7 +276,9 @@ class Lessor:
     def _effective_expiry(self, lease: _Lease) -> float:
         if lease.primary_epoch == self._primary_epoch:
             return lease.expiry
-        return math.inf if lease.primary_epoch == -self._primary_epoch else self._inherited_expiry(lease)
+        return (
+            math.inf if lease.primary_epoch == -self._primary_epoch else self._inherited_lease_expiry(lease)
+        )
 
     def due(self, now: float, limit: int, again_seconds: float) -> tuple[list[int], bool]:
         expired: list[int] = []

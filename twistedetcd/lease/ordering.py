@@ -9,7 +9,7 @@ from itertools import islice
 
 from twistedetcd.interfaces import Work
 
-SORT_RUN_LEASES = 5000
+LEASES_PER_SORT_SLICE = 5000
 """Number of leases sorted before yielding to the reactor; this takes a few milliseconds."""
 
 LeaseExpiry = tuple[float, int]
@@ -28,9 +28,9 @@ def sort_by_expiry(leases: Iterable[LeaseExpiry]) -> Work[Iterator[LeaseExpiry]]
     """
     runs: list[list[LeaseExpiry]] = []
     rest = iter(leases)
-    while run := list(islice(rest, SORT_RUN_LEASES)):
+    while run := list(islice(rest, LEASES_PER_SORT_SLICE)):
         runs.append(sorted(run))
-        if len(run) < SORT_RUN_LEASES:
+        if len(run) < LEASES_PER_SORT_SLICE:
             break
         yield
     return merge(*runs)

@@ -15,7 +15,7 @@ from twistedetcd.util.work import SLICE_KEYS
 
 CATCH_UP_REVISIONS_MAX: Final = 1000
 """Maximum revisions sent to a watch in one batch, as in etcd."""
-RECORDS_BYTES_MAX: Final = 256 * 1024
+CATCH_UP_BATCH_BYTES_MAX: Final = 256 * 1024
 """Maximum record bytes per batch, exceeded only to complete a revision."""
 MERGE_CANDIDATES_MAX: Final = 5_000
 """Maximum number of other cohorts examined for merging per read."""
@@ -41,7 +41,9 @@ def find_past_events(
     next_record_key = revisions.record_key(cohort.next, 0)
     first = size = 0
     while True:
-        size_max = RECORDS_BYTES_MAX - size if size < RECORDS_BYTES_MAX else RECORDS_BYTES_MAX
+        size_max = (
+            CATCH_UP_BATCH_BYTES_MAX - size if size < CATCH_UP_BATCH_BYTES_MAX else CATCH_UP_BATCH_BYTES_MAX
+        )
         records, complete = store.history(next_record_key, last, SLICE_KEYS, size_max)
         size += sum(len(record) for _, record in records)
         changes = [_change_from_record(*item) for item in records]
@@ -52,7 +54,7 @@ def find_past_events(
         _collect_events(store, cohort, changes, found)
         if complete:
             return last, found
-        if size >= RECORDS_BYTES_MAX and main > first:
+        if size >= CATCH_UP_BATCH_BYTES_MAX and main > first:
             # The last revision may be incomplete: it is read again.
             for event_revisions, events in found.values():
                 position = bisect_left(event_revisions, main)
@@ -89,5 +91,5 @@ def _collect_events(store: Store, cohort: WatchIndex, changes: list[Change], fou
 
 
 def _change_from_record(record_key: bytes, record: bytes) -> Change:
-    main, _, tombstone = revisions.parse(record_key)
+    main, _, tombstone = revisions.parse_record_key(record_key)
     return Change(main, revisions.user_key_of(record), None if tombstone else record)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from twistedetcd.interfaces import Work
 from twistedetcd.mvcc import revision as revisions
-from twistedetcd.mvcc.index import Index
+from twistedetcd.mvcc.index import KeyIndex
 from twistedetcd.mvcc.write_buffer import PinnedRecords, WriteBuffer
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.schema import AUTH_REVISION, FIRST_AUTH_REVISION, KEY, META, SNAPSHOT_BUCKETS
@@ -35,14 +35,14 @@ class KeyValueHash(NamedTuple):
         return self.hash
 
 
-class _CorrectedHash(KeyValueHash):
+class _HashWithLegacyValue(KeyValueHash):
     """A hash for which releases up to 0.2.0 differ from etcd."""
 
     hash_of_older_releases = 0
 
 
 def hash_records(
-    view: PinnedRecords, index: Index, revision: int, compact_revision: int
+    view: PinnedRecords, index: KeyIndex, revision: int, compact_revision: int
 ) -> Work[KeyValueHash]:
     """
     Hash the records up to ``revision``.
@@ -56,20 +56,20 @@ def hash_records(
     releases up to 0.2.0, so their hash is computed too if all live keys are of that kind.
     """
     crc_of = partial(_crc_of_records, view, index, revision, compact_revision)
-    if (yield from _has_matching_key(index, lambda key: _is_live_for_etcd(index, key, revision))):
+    if (yield from _has_matching_key(index, lambda key: _is_key_live_in_etcd_index(index, key, revision))):
         return KeyValueHash((yield from crc_of(revision)), compact_revision, revision)
     crc = yield from crc_of(max(compact_revision, 0))
     if not (
         yield from _has_matching_key(index, lambda key: index.get_at_revision(key, revision) is not None)
     ):
         return KeyValueHash(crc, compact_revision, revision)
-    corrected = _CorrectedHash(crc, compact_revision, revision)
+    corrected = _HashWithLegacyValue(crc, compact_revision, revision)
     corrected.hash_of_older_releases = yield from crc_of(revision)
     return corrected
 
 
 def _crc_of_records(
-    view: PinnedRecords, index: Index, revision: int, compact_revision: int, live_at: int
+    view: PinnedRecords, index: KeyIndex, revision: int, compact_revision: int, live_at: int
 ) -> Work[int]:
     """Hash the records up to ``revision``; of the compacted ones, only those live at ``live_at``."""
     crc = crc32c(KEY)
@@ -90,7 +90,7 @@ def _crc_of_records(
     return crc
 
 
-def hash_other_buckets(pending: WriteBuffer, crc: int) -> Work[int]:
+def hash_non_key_buckets(pending: WriteBuffer, crc: int) -> Work[int]:
     """
     Extend the key-value hash with leases, members, cluster version, downgrade state, alarms, users and roles.
 
@@ -111,7 +111,7 @@ def hash_other_buckets(pending: WriteBuffer, crc: int) -> Work[int]:
     return crc
 
 
-def _is_live_for_etcd(index: Index, key: bytes, revision: int) -> bool:
+def _is_key_live_in_etcd_index(index: KeyIndex, key: bytes, revision: int) -> bool:
     """Return whether a key existed at a revision, and was not deleted earlier within that revision."""
     record_key = index.get_at_revision(key, revision)
     if record_key is None:
@@ -124,7 +124,7 @@ def _is_live_for_etcd(index: Index, key: bytes, revision: int) -> bool:
     )
 
 
-def _has_matching_key(index: Index, matches: Callable[[bytes], bool]) -> Work[bool]:
+def _has_matching_key(index: KeyIndex, matches: Callable[[bytes], bool]) -> Work[bool]:
     """Return whether any key of the index matches.  Checking the first key usually suffices."""
     key, batch_size = b"", 1
     while names := index.keys_including_deleted(key, b"", batch_size):

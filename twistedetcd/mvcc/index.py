@@ -23,12 +23,12 @@ from google.protobuf.message import DecodeError
 
 from twistedetcd.errors import BackendError
 from twistedetcd.mvcc.revision import (
-    FIELDS_AFTER_KEY,
+    FIELDS_AFTER_KEY_PATTERN,
     RECORD_KEY_BYTES,
     REVISION_SEPARATOR_BYTE,
-    TOMBSTONE,
+    TOMBSTONE_MARK,
     main_revision_of,
-    parse,
+    parse_record_key,
 )
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.util.trees import OOBTree
@@ -36,7 +36,7 @@ from twistedetcd.util.varint import decode_varint, varint
 
 _INT64_STRUCT = Struct(">q")  # signed, because PyPy packs unsigned values through slow big integers
 _PACKED_SMALL_VERSIONS = tuple(_INT64_STRUCT.pack(version) for version in range(0x80))
-_SLOT_BYTES = RECORD_KEY_BYTES + 1  # a record key, padded where there is no tombstone mark
+_HISTORY_SLOT_BYTES = RECORD_KEY_BYTES + 1  # a record key, padded where there is no tombstone mark
 _RECORD_KEY_SLICE = slice(0, RECORD_KEY_BYTES)
 _pack_history_slot = Struct(
     f"{RECORD_KEY_BYTES}sx"
@@ -44,31 +44,31 @@ _pack_history_slot = Struct(
 _get_record_key = itemgetter(_RECORD_KEY_SLICE)
 _CREATE_REVISION_OFFSET = RECORD_KEY_BYTES + 8
 _MAIN_REVISION_BYTES_MAX = 9  # a main revision has 63 bits
-_FIRST_VERSION_BYTES = b"\x20\x01*"
+_ENCODED_VERSION_ONE = b"\x20\x01*"
 """The bytes in a record that encode version 1, followed by the tag of the value field."""
-_COMPACTION_SCAN_KEYS = 5000  # keys scanned per compaction slice
+_KEYS_PER_COMPACTION_SLICE = 5000  # keys scanned per compaction slice
 PAGE_RECENT_CHANGES_MAX = 1000
 RECENT_CHANGES_MAX = 20_000
 """The number of recent key creations and deletions to keep; scanning them takes 1-2 ms."""
 
 
-class Index:
+class KeyIndex:
     """The revisions of every key.  Callers must not read a revision above the newest one."""
 
     def __init__(self) -> None:
         self._live_keys: OOBTree[bytes, bytes] = OOBTree()
         """Maps a key to its record key, followed by version and create revision if it was overwritten."""
         self._history_by_key: OOBTree[bytes, bytearray] = OOBTree()  # key → slots, ascending
-        self._cached_lookup: tuple[bytes, bytes | None] | None = None
+        self._last_key_lookup: tuple[bytes, bytes | None] | None = None
         """
         The last key and entry that `number` looked up, cached until the next write.
 
         This saves a lookup, since a transaction usually puts the key that it compared.
         """
-        self._recent_count_changes: deque[tuple[bytes, bytes, int]] = deque(maxlen=RECENT_CHANGES_MAX)
+        self._recent_key_count_deltas: deque[tuple[bytes, bytes, int]] = deque(maxlen=RECENT_CHANGES_MAX)
         """Recent creations (1) and deletions (-1) as (record key, key, delta), oldest first."""
         self._newest_restored_key = b""  # the newest record key loaded by restore()
-        self.restored_bytes_max = 0
+        self.largest_restored_record_bytes = 0
         """The size of the largest record that `restore` was given."""
 
     # Writes.  Record keys must be strictly increasing.
@@ -79,12 +79,12 @@ class Index:
 
         ``created`` is the put's revision as a varint; it becomes the create revision if the key is new.
         """
-        last_lookup, self._cached_lookup = self._cached_lookup, None
+        last_lookup, self._last_key_lookup = self._last_key_lookup, None
         before = last_lookup[1] if last_lookup is not None and last_lookup[0] == key else None
         if before is None:
             before = self._live_keys.setdefault(key, record_key)  # a new key needs only this one search
             if before is record_key:
-                self._recent_count_changes.append((record_key, key, 1))
+                self._recent_key_count_deltas.append((record_key, key, 1))
                 return created, 1
         slots = self._history_by_key.get(key)
         if slots is None:
@@ -107,12 +107,12 @@ class Index:
 
         ``record_key`` is the encoded revision of the deletion, without the tombstone suffix.
         """
-        self._cached_lookup = None
+        self._last_key_lookup = None
         before = self._live_keys.pop(key, None)
         if before is None:
             return False
-        self._append_history(key, _pack_history_slot(before) + record_key + TOMBSTONE)
-        self._recent_count_changes.append((record_key, key, -1))
+        self._append_history(key, _pack_history_slot(before) + record_key + TOMBSTONE_MARK)
+        self._recent_key_count_deltas.append((record_key, key, -1))
         return True
 
     def restore(self, records: Iterable[tuple[bytes, bytes]], lease_of: dict[bytes, int]) -> int | None:
@@ -127,13 +127,17 @@ class Index:
         Raises:
             BackendError: A record is corrupt.
         """
-        self._cached_lookup = None
-        insert, after_key, versions = self._live_keys.insert, FIELDS_AFTER_KEY.match, _PACKED_SMALL_VERSIONS
+        self._last_key_lookup = None
+        insert, after_key, versions = (
+            self._live_keys.insert,
+            FIELDS_AFTER_KEY_PATTERN.match,
+            _PACKED_SMALL_VERSIONS,
+        )
         record_key, next_varint_boundary, main_bytes = None, b"", 0
         for record_key, record in records:
             size = len(record)
-            if size > self.restored_bytes_max:
-                self.restored_bytes_max = size
+            if size > self.largest_restored_record_bytes:
+                self.largest_restored_record_bytes = size
             if record_key >= next_varint_boundary:  # the main revision's varint has grown by a byte
                 main_bytes = min(len(varint(main_revision_of(record_key))), _MAIN_REVISION_BYTES_MAX)
                 next_varint_boundary = (1 << 7 * main_bytes).to_bytes(8, "big")
@@ -151,7 +155,7 @@ class Index:
                 offset = end + 2 * main_bytes + 5
                 if (
                     offset + 1 < size
-                    and record[offset - 3 : offset] == _FIRST_VERSION_BYTES
+                    and record[offset - 3 : offset] == _ENCODED_VERSION_ONE
                     and record[end + main_bytes + 1] == 0x18
                 ):
                     value_size = record[offset]
@@ -172,7 +176,7 @@ class Index:
                     ):
                         continue
             try:
-                parse(record_key)
+                parse_record_key(record_key)
                 item = KeyValue.FromString(record)
             except (ValueError, DecodeError) as error:
                 raise BackendError(f"the store is damaged at record {record_key!r}: {error}") from error
@@ -217,7 +221,7 @@ class Index:
     def number(self, key: bytes, field: str) -> int:
         """Return a key's ``mod_revision``, ``version`` or ``create_revision``; 0 if it does not exist."""
         entry = self._live_keys.get(key)
-        self._cached_lookup = key, entry
+        self._last_key_lookup = key, entry
         if entry is None:
             return 0
         put_once = len(entry) == RECORD_KEY_BYTES
@@ -292,7 +296,7 @@ class Index:
 
     def count_at_revision(self, key: bytes, end: bytes, main: int) -> int | None:
         """Count a range's keys at a revision, or return ``None`` if it is too old to count without a scan."""
-        packed_revision, recent = main.to_bytes(8, "big"), self._recent_count_changes
+        packed_revision, recent = main.to_bytes(8, "big"), self._recent_key_count_deltas
         if packed_revision < self._newest_restored_key[:8] or (
             len(recent) == RECENT_CHANGES_MAX and packed_revision < recent[0][0][:8]
         ):
@@ -318,7 +322,7 @@ class Index:
         since = list(
             islice(
                 takewhile(
-                    lambda change: change[0][:8] > packed_revision, reversed(self._recent_count_changes)
+                    lambda change: change[0][:8] > packed_revision, reversed(self._recent_key_count_deltas)
                 ),
                 PAGE_RECENT_CHANGES_MAX,
             )
@@ -348,10 +352,14 @@ class Index:
         entry, slots = self._live_keys.get(key), self._history_by_key.get(key)
         found = [entry[_RECORD_KEY_SLICE]] if entry is not None and entry[_RECORD_KEY_SLICE] < before else []
         if slots is not None:
-            offsets = range(0, len(slots), _SLOT_BYTES)
-            end = bisect_left(offsets, before, key=lambda offset: bytes(slots[offset : offset + _SLOT_BYTES]))
+            offsets = range(0, len(slots), _HISTORY_SLOT_BYTES)
+            end = bisect_left(
+                offsets, before, key=lambda offset: bytes(slots[offset : offset + _HISTORY_SLOT_BYTES])
+            )
             found += reversed(
-                _unpack_record_keys(slots[max(0, end - limit + len(found)) * _SLOT_BYTES : end * _SLOT_BYTES])
+                _unpack_record_keys(
+                    slots[max(0, end - limit + len(found)) * _HISTORY_SLOT_BYTES : end * _HISTORY_SLOT_BYTES]
+                )
             )
         return found
 
@@ -369,14 +377,14 @@ class Index:
         """
         packed_revision = main.to_bytes(8, "big")
         # Modifying a tree invalidates its iterators, so copy the keys in chunks.
-        names: list[bytes] = list(islice(self._history_by_key.keys(), _COMPACTION_SCAN_KEYS))
+        names: list[bytes] = list(islice(self._history_by_key.keys(), _KEYS_PER_COMPACTION_SLICE))
         while names:
             dropped: list[bytes] = []
             for name in names:
                 while (slots := self._history_by_key.get(name)) is not None:
                     size = min(
                         self._obsolete_history_bytes(name, slots, packed_revision),
-                        (batch - len(dropped)) * _SLOT_BYTES,
+                        (batch - len(dropped)) * _HISTORY_SLOT_BYTES,
                     )
                     dropped += _unpack_record_keys(slots[:size])
                     if size == len(slots):
@@ -388,7 +396,7 @@ class Index:
                     yield dropped
                     dropped = []
             yield dropped
-            names = list(islice(self._history_by_key.keys(names[-1], None, True), _COMPACTION_SCAN_KEYS))
+            names = list(islice(self._history_by_key.keys(names[-1], None, True), _KEYS_PER_COMPACTION_SLICE))
 
     def _obsolete_history_bytes(self, key: bytes, slots: bytearray, packed_revision: bytes) -> int:
         """Return how many leading bytes of a key's ``slots`` a compaction at ``packed_revision`` can drop."""
@@ -400,27 +408,29 @@ class Index:
             if keep < 0:
                 return 0
             if slots[keep + RECORD_KEY_BYTES] != 0 and slots[keep : keep + 8] < packed_revision:
-                return keep + _SLOT_BYTES
+                return keep + _HISTORY_SLOT_BYTES
         # Keep tombstones at the compact revision for watches that start there.
         while (
-            keep and slots[keep - _SLOT_BYTES : keep - _SLOT_BYTES + 8] == packed_revision and slots[keep - 1]
+            keep
+            and slots[keep - _HISTORY_SLOT_BYTES : keep - _HISTORY_SLOT_BYTES + 8] == packed_revision
+            and slots[keep - 1]
         ):
-            keep -= _SLOT_BYTES
+            keep -= _HISTORY_SLOT_BYTES
         return keep
 
 
 def _newest_slot_offset(slots: bytearray, packed_revision: bytes) -> int:
     """Return the offset of the newest revision <= ``packed_revision`` in ``slots``; negative if none."""
-    if slots[-_SLOT_BYTES : 8 - _SLOT_BYTES] <= packed_revision:
-        return len(slots) - _SLOT_BYTES  # the common case: prev_kv for a new event
-    low, high = 0, len(slots) // _SLOT_BYTES
+    if slots[-_HISTORY_SLOT_BYTES : 8 - _HISTORY_SLOT_BYTES] <= packed_revision:
+        return len(slots) - _HISTORY_SLOT_BYTES  # the common case: prev_kv for a new event
+    low, high = 0, len(slots) // _HISTORY_SLOT_BYTES
     while low < high:
         middle = (low + high) // 2
-        if slots[middle * _SLOT_BYTES : middle * _SLOT_BYTES + 8] <= packed_revision:
+        if slots[middle * _HISTORY_SLOT_BYTES : middle * _HISTORY_SLOT_BYTES + 8] <= packed_revision:
             low = middle + 1
         else:
             high = middle
-    return (low - 1) * _SLOT_BYTES
+    return (low - 1) * _HISTORY_SLOT_BYTES
 
 
 def _unpack_record_keys(slots: bytearray) -> list[bytes]:
@@ -428,7 +438,8 @@ def _unpack_record_keys(slots: bytearray) -> list[bytes]:
     packed = bytes(slots)
     return [
         packed[
-            position : position + (_SLOT_BYTES if packed[position + RECORD_KEY_BYTES] else RECORD_KEY_BYTES)
+            position : position
+            + (_HISTORY_SLOT_BYTES if packed[position + RECORD_KEY_BYTES] else RECORD_KEY_BYTES)
         ]
-        for position in range(0, len(packed), _SLOT_BYTES)
+        for position in range(0, len(packed), _HISTORY_SLOT_BYTES)
     ]

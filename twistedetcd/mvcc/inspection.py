@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING
 
-from twistedetcd.mvcc.index import Index
+from twistedetcd.mvcc.index import KeyIndex
 from twistedetcd.mvcc.revision import RECORD_KEY_BYTES, main_revision_of, record_key, user_key_of
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.pb.inspect_pb2 import BrowseResponse, ChangesResponse, RevisionChanges, UsageResponse
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 KEY_SEPARATOR = b"/"
 PAGE_BYTES_MAX = 2 * 1024 * 1024
 """The size of keys and values at which a response ends early."""
-LOG_SLICES_MAX = 50
+CHANGE_SEARCH_SLICES_MAX = 50
 """The number of slices after which a search for a prefix's changes returns what it has found."""
-_BYTES_PER_KEY = SLICE_BYTES // SLICE_KEYS
+_BYTES_PER_BUDGET_UNIT = SLICE_BYTES // SLICE_KEYS
 
 
 class StoreInspection:
@@ -34,7 +34,7 @@ class StoreInspection:
     Keys outside ``readable`` affect neither the entries nor the counts of a result.
     """
 
-    def __init__(self, store: Store, index: Index, pending: WriteBuffer, readable: Intervals) -> None:
+    def __init__(self, store: Store, index: KeyIndex, pending: WriteBuffer, readable: Intervals) -> None:
         self._store = store
         self._index = index
         self._write_buffer = pending
@@ -86,7 +86,7 @@ class StoreInspection:
             while names := (
                 index.keys if self._store.is_index_at_revision(main) else index.keys_including_deleted
             )(first, end, batch_size):
-                self._slice_budget.spend(len(names) + sum(map(len, names)) // _BYTES_PER_KEY)
+                self._slice_budget.spend(len(names) + sum(map(len, names)) // _BYTES_PER_BUDGET_UNIT)
                 if self._slice_budget.exhausted():
                     yield
                 for name in names:
@@ -117,7 +117,7 @@ class StoreInspection:
                 size += len(record)
                 change = page.changes.add(revision=main_revision_of(version))
                 change.kv.ParseFromString(record)
-                _count_change(change, version)
+                _count_put_or_delete(change, version)
         return page
 
     def prefix_changes(self, prefix: bytes, main: int, limit: int) -> Work[ChangesResponse]:
@@ -125,7 +125,7 @@ class StoreInspection:
         page, oldest = ChangesResponse(), max(self._store.compact_revision, 1)
         span, slices, size = 1, 0, 0
         # The backend iterates only forwards, so go back in spans of revisions that take about one slice.
-        while main >= oldest and slices < LOG_SLICES_MAX:
+        while main >= oldest and slices < CHANGE_SEARCH_SLICES_MAX:
             first = max(oldest, main - span + 1)
             records, complete = self._store.history(record_key(first, 0), main, SLICE_KEYS, SLICE_BYTES)
             slices += 1
@@ -160,7 +160,7 @@ class StoreInspection:
                     found[main] = RevisionChanges(revision=main, kv={"key": key})
                 elif not key.startswith(common := found[main].kv.key):
                     found[main].kv.key = _common_prefix(common, key)
-                _count_change(found[main], version)
+                _count_put_or_delete(found[main], version)
 
     def usage(self, prefix: bytes, depth: int, limit: int) -> Work[UsageResponse]:
         """Return the largest keys and prefixes up to ``depth`` levels under a prefix."""
@@ -192,17 +192,17 @@ class StoreInspection:
                 if read >= SLICE_BYTES:
                     more = True
                     break
-            budget.spend(1 + len(versions) + read // _BYTES_PER_KEY)
+            budget.spend(1 + len(versions) + read // _BYTES_PER_BUDGET_UNIT)
         if live or history:
             add(key, live, history)
 
 
-class _UsageRow:
-    __slots__ = ("history", "keys", "live", "prefix")
+class _PrefixUsageRow:
+    __slots__ = ("history_bytes", "keys", "live_bytes", "prefix")
 
     def __init__(self, prefix: bytes) -> None:
         self.prefix = prefix
-        self.keys = self.live = self.history = 0
+        self.keys = self.live_bytes = self.history_bytes = 0
 
 
 class _PrefixUsageTotals:
@@ -215,7 +215,7 @@ class _PrefixUsageTotals:
     def __init__(self, prefix: bytes, depth: int, limit: int) -> None:
         self._depth_max = depth
         self._rows_max = limit
-        self._open_prefix_rows = [_UsageRow(prefix)]
+        self._open_prefix_rows = [_PrefixUsageRow(prefix)]
         self._largest_rows: list[tuple[int, int, bytes, int, int]] = []
         self._row_count = self._row_name_bytes = 0
 
@@ -229,19 +229,19 @@ class _PrefixUsageTotals:
                 if key != path[-1].prefix:
                     self._add_row(key, int(live > 0), live, history)
                 break
-            path.append(_UsageRow(child))
+            path.append(_PrefixUsageRow(child))
         row = path[-1]
         row.keys += live > 0
-        row.live += live
-        row.history += history
+        row.live_bytes += live
+        row.history_bytes += history
 
     def _finish_prefix_row(self) -> None:
         row = self._open_prefix_rows.pop()
         parent = self._open_prefix_rows[-1]
         parent.keys += row.keys
-        parent.live += row.live
-        parent.history += row.history
-        self._add_row(row.prefix, row.keys, row.live, row.history)
+        parent.live_bytes += row.live_bytes
+        parent.history_bytes += row.history_bytes
+        self._add_row(row.prefix, row.keys, row.live_bytes, row.history_bytes)
 
     def _add_row(self, name: bytes, keys: int, live: int, history: int) -> None:
         self._row_count += 1
@@ -258,11 +258,11 @@ class _PrefixUsageTotals:
             response.rows.add(prefix=name, keys=keys, live_bytes=live, history_bytes=size - live)
         total, root = response.total, self._open_prefix_rows[0]
         total.prefix, total.keys = root.prefix, root.keys
-        total.live_bytes, total.history_bytes = root.live, root.history
+        total.live_bytes, total.history_bytes = root.live_bytes, root.history_bytes
         return response
 
 
-def _count_change(change: RevisionChanges, version: bytes) -> None:
+def _count_put_or_delete(change: RevisionChanges, version: bytes) -> None:
     if len(version) > RECORD_KEY_BYTES:
         change.deletes += 1
     else:

@@ -10,62 +10,62 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from typing import Generic, TypeVar
 
-T = TypeVar("T")
+ValueT = TypeVar("ValueT")
 
-Range = tuple[bytes, bytes]
+KeyRange = tuple[bytes, bytes]
 """A half-open key range; an empty end is unbounded."""
 
 
-class _IntervalNode(Generic[T]):
+class _IntervalNode(Generic[ValueT]):
     __slots__ = ("height", "left", "max_end", "range", "right", "value")
 
-    def __init__(self, range: Range, value: T) -> None:
+    def __init__(self, range: KeyRange, value: ValueT) -> None:
         self.range = range
         self.value = value
-        self.left: _IntervalNode[T] | None = None
-        self.right: _IntervalNode[T] | None = None
+        self.left: _IntervalNode[ValueT] | None = None
+        self.right: _IntervalNode[ValueT] | None = None
         self.height = 1
         self.max_end = range[1]
         """The maximum range end in this subtree; empty if any range is unbounded."""
 
 
-class IntervalTree(Generic[T]):
+class IntervalTree(Generic[ValueT]):
     """A map from ranges to values."""
 
     def __init__(self) -> None:
-        self._root: _IntervalNode[T] | None = None
+        self._root: _IntervalNode[ValueT] | None = None
 
     def __bool__(self) -> bool:
         return self._root is not None
 
-    def __iter__(self) -> Iterator[T]:
+    def __iter__(self) -> Iterator[ValueT]:
         return _subtree_values(self._root)
 
-    def get(self, range: Range) -> T | None:
+    def get(self, range: KeyRange) -> ValueT | None:
         """Return the value for exactly this range, or ``None``."""
         node = self._root
         while node is not None and node.range != range:
             node = node.left if range < node.range else node.right
         return None if node is None else node.value
 
-    def add(self, range: Range, value: T) -> None:
+    def add(self, range: KeyRange, value: ValueT) -> None:
         """Insert a range, which must not be present."""
         self._root = _insert_node(self._root, _IntervalNode(range, value))
 
-    def remove(self, range: Range) -> None:
+    def remove(self, range: KeyRange) -> None:
         """Remove a range, which must be present."""
         self._root = _remove_node(self._root, range)
 
-    def containing(self, key: bytes) -> Iterator[T]:
+    def values_containing_key(self, key: bytes) -> Iterator[ValueT]:
         """Yield the values of the ranges that contain ``key``, ordered by range start."""
         return _values_containing_key(self._root, key)
 
-    def containing_any(self, keys: Sequence[bytes]) -> Iterator[T]:
+    def values_containing_any_key(self, keys: Sequence[bytes]) -> Iterator[ValueT]:
         """Yield the value of each range that contains any of the sorted ``keys``, once."""
         return _values_containing_any_key(self._root, keys, 0, len(keys))
 
 
-def _values_containing_key(node: _IntervalNode[T] | None, key: bytes) -> Iterator[T]:
+def _values_containing_key(node: _IntervalNode[ValueT] | None, key: bytes) -> Iterator[ValueT]:
     # Recurse into left subtrees only, and loop over right ones.
     while node is not None and (not node.max_end or key < node.max_end):
         if node.left is not None:
@@ -79,8 +79,8 @@ def _values_containing_key(node: _IntervalNode[T] | None, key: bytes) -> Iterato
 
 
 def _values_containing_any_key(
-    node: _IntervalNode[T] | None, keys: Sequence[bytes], low: int, high: int
-) -> Iterator[T]:
+    node: _IntervalNode[ValueT] | None, keys: Sequence[bytes], low: int, high: int
+) -> Iterator[ValueT]:
     # Only keys[low:high] can match this subtree; prune it if there are none.
     while node is not None:
         if node.max_end:
@@ -96,14 +96,14 @@ def _values_containing_any_key(
         node = node.right
 
 
-def _subtree_values(node: _IntervalNode[T] | None) -> Iterator[T]:
+def _subtree_values(node: _IntervalNode[ValueT] | None) -> Iterator[ValueT]:
     while node is not None:
         yield from _subtree_values(node.left)
         yield node.value
         node = node.right
 
 
-def _insert_node(node: _IntervalNode[T] | None, new: _IntervalNode[T]) -> _IntervalNode[T]:
+def _insert_node(node: _IntervalNode[ValueT] | None, new: _IntervalNode[ValueT]) -> _IntervalNode[ValueT]:
     if node is None:
         return new
     if new.range < node.range:
@@ -113,7 +113,7 @@ def _insert_node(node: _IntervalNode[T] | None, new: _IntervalNode[T]) -> _Inter
     return _rebalance(node)
 
 
-def _remove_node(node: _IntervalNode[T] | None, range: Range) -> _IntervalNode[T] | None:
+def _remove_node(node: _IntervalNode[ValueT] | None, range: KeyRange) -> _IntervalNode[ValueT] | None:
     assert node is not None, "the range is not in the tree"
     if range < node.range:
         node.left = _remove_node(node.left, range)
@@ -131,7 +131,7 @@ def _remove_node(node: _IntervalNode[T] | None, range: Range) -> _IntervalNode[T
     return _rebalance(node)
 
 
-def _update_height_and_max_end(node: _IntervalNode[T]) -> int:
+def _update_height_and_max_end(node: _IntervalNode[ValueT]) -> int:
     """Recompute an AVL node's height and maximum range end; return its left minus right subtree height."""
     height = balance = 0
     max_end = node.range[1]
@@ -151,7 +151,7 @@ def _update_height_and_max_end(node: _IntervalNode[T]) -> int:
     return balance
 
 
-def _rebalance(node: _IntervalNode[T]) -> _IntervalNode[T]:
+def _rebalance(node: _IntervalNode[ValueT]) -> _IntervalNode[ValueT]:
     """Restore a subtree's AVL balance after one insertion or removal, and return its new root."""
     balance = _update_height_and_max_end(node)
     if balance > 1:
@@ -167,7 +167,7 @@ def _rebalance(node: _IntervalNode[T]) -> _IntervalNode[T]:
     return node
 
 
-def _rotate_right(node: _IntervalNode[T]) -> _IntervalNode[T]:
+def _rotate_right(node: _IntervalNode[ValueT]) -> _IntervalNode[ValueT]:
     top = node.left
     assert top is not None
     node.left, top.right = top.right, node
@@ -176,7 +176,7 @@ def _rotate_right(node: _IntervalNode[T]) -> _IntervalNode[T]:
     return top
 
 
-def _rotate_left(node: _IntervalNode[T]) -> _IntervalNode[T]:
+def _rotate_left(node: _IntervalNode[ValueT]) -> _IntervalNode[ValueT]:
     top = node.right
     assert top is not None
     node.right, top.left = top.left, node

@@ -16,13 +16,13 @@ from twistedetcd.util.varint import varint
 _RECORD_KEY_STRUCT = Struct(">QBQ")
 REVISION_SEPARATOR_BYTE = 0x5F
 """The separator between the main and sub revisions in a record key."""
-FIELDS_AFTER_KEY = re.compile(
+FIELDS_AFTER_KEY_PATTERN = re.compile(
     rb"\x10([\x80-\xff]*[\0-\x7f])\x18[\x80-\xff]*[\0-\x7f]\x20([\0-\x7f])(?:\*([\x80-\xff]*[\0-\x7f]))?"
 )
 """Matches a typical record after its key: create and mod revisions, a version below 128, any value length."""
 
 RECORD_KEY_BYTES = 17
-TOMBSTONE = b"t"
+TOMBSTONE_MARK = b"t"
 
 
 def record_key(main: int, sub: int) -> bytes:
@@ -30,9 +30,9 @@ def record_key(main: int, sub: int) -> bytes:
     return _RECORD_KEY_STRUCT.pack(main, REVISION_SEPARATOR_BYTE, sub)
 
 
-def parse(key: bytes) -> tuple[int, int, bool]:
+def parse_record_key(key: bytes) -> tuple[int, int, bool]:
     """Decode a record key as (main, sub, is tombstone); raise `ValueError` if it is malformed."""
-    tombstone = key[RECORD_KEY_BYTES:] == TOMBSTONE
+    tombstone = key[RECORD_KEY_BYTES:] == TOMBSTONE_MARK
     if len(key) != RECORD_KEY_BYTES + tombstone:
         raise ValueError(f"record key {key!r} is not a revision")
     main, separator, sub = _RECORD_KEY_STRUCT.unpack_from(key)
@@ -50,12 +50,14 @@ def record(key: bytes, created: bytes, modified: bytes, version: int, value: byt
     """Encode a put's record exactly as protobuf would, but faster.  The revisions are given as varints."""
     length, size = len(key), len(value)
     key_prefix = (
-        _PROTOBUF_KEY_FIELD_HEADERS[length] if length < _PREFIX_TABLE_SIZE else b"\n" + varint(length)
+        _PROTOBUF_KEY_FIELD_HEADERS[length] if length < _PRECOMPUTED_FIELD_COUNT else b"\n" + varint(length)
     )
     version_field = (
-        _ENCODED_VERSION_FIELDS[version] if version < _PREFIX_TABLE_SIZE else b"\x20" + varint(version)
+        _ENCODED_VERSION_FIELDS[version] if version < _PRECOMPUTED_FIELD_COUNT else b"\x20" + varint(version)
     )
-    value_prefix = _PROTOBUF_VALUE_FIELD_HEADERS[size] if size < _PREFIX_TABLE_SIZE else b"*" + varint(size)
+    value_prefix = (
+        _PROTOBUF_VALUE_FIELD_HEADERS[size] if size < _PRECOMPUTED_FIELD_COUNT else b"*" + varint(size)
+    )
     start = b"".join(
         (key_prefix, key, b"\x10", created, b"\x18", modified, version_field, value_prefix, value)
     )
@@ -75,11 +77,11 @@ def user_key_of(record: bytes) -> bytes:
     return key
 
 
-_PREFIX_TABLE_SIZE = 1024
-_PROTOBUF_KEY_FIELD_HEADERS = tuple(b"\n" + varint(length) for length in range(_PREFIX_TABLE_SIZE))
-_ENCODED_VERSION_FIELDS = tuple(b"\x20" + varint(version) for version in range(_PREFIX_TABLE_SIZE))
+_PRECOMPUTED_FIELD_COUNT = 1024
+_PROTOBUF_KEY_FIELD_HEADERS = tuple(b"\n" + varint(length) for length in range(_PRECOMPUTED_FIELD_COUNT))
+_ENCODED_VERSION_FIELDS = tuple(b"\x20" + varint(version) for version in range(_PRECOMPUTED_FIELD_COUNT))
 _PROTOBUF_VALUE_FIELD_HEADERS = (
     b"",
-    *(b"*" + varint(size) for size in range(1, _PREFIX_TABLE_SIZE)),
+    *(b"*" + varint(size) for size in range(1, _PRECOMPUTED_FIELD_COUNT)),
 )  # an empty value is omitted
 _UINT64_MASK = 2**64 - 1

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from twistedetcd.mvcc.index import Index
+from twistedetcd.mvcc.index import KeyIndex
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.util.work import SLICE_KEYS
 
@@ -19,7 +19,7 @@ in keys (which also reflects keys absent at the revision and large records).
 
 
 def scan(
-    index: Index,
+    index: KeyIndex,
     pending: WriteBuffer,
     key: bytes,
     end: bytes,
@@ -80,7 +80,7 @@ def scan(
 
 
 def by_creation(
-    index: Index, pending: WriteBuffer, key: bytes, end: bytes, last: bool, created_max: int
+    index: KeyIndex, pending: WriteBuffer, key: bytes, end: bytes, last: bool, created_max: int
 ) -> tuple[bytes | None, int, int] | None:
     """Find the first or last created key in a range of the current index; see `ITransaction.by_creation`."""
     keys = index.count(key, end)

@@ -11,7 +11,7 @@ from twistedetcd.errors import CompactedError, FutureRevisionError
 from twistedetcd.interfaces import IKV, IStoreObservatory, Work
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.hash import KeyValueHash, hash_records
-from twistedetcd.mvcc.index import Index
+from twistedetcd.mvcc.index import KeyIndex
 from twistedetcd.mvcc.inspection import StoreInspection
 from twistedetcd.mvcc.txn import ReadTransaction, WriteTransaction
 from twistedetcd.mvcc.write_buffer import PinnedRecords, WriteBuffer
@@ -51,7 +51,7 @@ class Store:
     def __init__(self, pending: WriteBuffer, compaction_batch: int = COMPACTION_BATCH_SIZE) -> None:
         self._write_buffer = pending
         self._compaction_batch_size = compaction_batch
-        self._index = Index()
+        self._index = KeyIndex()
         # The compact revision at which each open view and running hash began.
         self._reader_compact_revisions: list[int] = []
         self._is_writing = False
@@ -76,7 +76,7 @@ class Store:
         while (reached := self._index.restore(islice(records, _RESTORE_SLICE_RECORDS), lease_of)) is not None:
             last = reached
             yield
-        self._write_buffer.record_bytes_max = self._index.restored_bytes_max
+        self._write_buffer.record_bytes_max = self._index.largest_restored_record_bytes
         # Compaction may have deleted the newest record, a tombstone; the revision must not decrease.
         self.compact_revision = max(
             revisions.main_revision_of(marker) if marker else -1 for marker in compact_markers

@@ -10,7 +10,7 @@ from zope.interface import implementer
 from twistedetcd.errors import CompactedError, FutureRevisionError
 from twistedetcd.interfaces import ITransaction, IWriteView
 from twistedetcd.mvcc import revision as revisions
-from twistedetcd.mvcc.index import Index
+from twistedetcd.mvcc.index import KeyIndex
 from twistedetcd.mvcc.scan import ScanChunk, by_creation, scan
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.pb.kv_pb2 import KeyValue
@@ -30,7 +30,7 @@ class ReadTransaction:
 
     __slots__ = ("_index", "_store", "_write_buffer", "compact_revision", "revision")
 
-    def __init__(self, store: Store, index: Index, pending: WriteBuffer) -> None:
+    def __init__(self, store: Store, index: KeyIndex, pending: WriteBuffer) -> None:
         self._store = store
         self._index = index
         self._write_buffer = pending
@@ -101,7 +101,7 @@ class WriteTransaction:
         "changes",
     )
 
-    def __init__(self, store: Store, index: Index, pending: WriteBuffer) -> None:
+    def __init__(self, store: Store, index: KeyIndex, pending: WriteBuffer) -> None:
         self._store = store
         self._index = index
         self._write_buffer = pending
@@ -127,7 +127,9 @@ class WriteTransaction:
         record_key = _encode_record_key(self.begin + 1, self.changes)
         if not self._index.delete(key, record_key):
             return False
-        self._write_buffer.put_record(record_key + revisions.TOMBSTONE, KeyValue(key=key).SerializeToString())
+        self._write_buffer.put_record(
+            record_key + revisions.TOMBSTONE_MARK, KeyValue(key=key).SerializeToString()
+        )
         self.changes += 1
         self._delete_count += 1
         if self._watch_changes is not None:

@@ -55,7 +55,7 @@ Each buffers the events of 256 KiB of records, or of one larger revision, since 
 """
 COHORT_REVISION_SPAN: Final = 100
 """Watches share a cohort if their next revisions fall in the same interval of this size."""
-GATHER_SLICES_MAX: Final = 32
+COHORT_GATHERING_SLICES_MAX: Final = 32
 """Maximum slices spent collecting lagging watches before a cohort reads, so that more share the read."""
 
 _DEFAULT_OPTIONS = Options()
@@ -81,10 +81,10 @@ class Watches:
         self._store = store
         self._on_receiver_error = failed
         self._synced_watches = WatchIndex(store.revision + 1, synced=True)
-        self._held_groups: deque[WatchGroup] = deque()
+        self._groups_held_at_large_revision: deque[WatchGroup] = deque()
         """Groups that match a large revision and have yet to be moved out of `_synced_watches`."""
-        self._unsyncing_cohort = WatchIndex(0)
-        """The groups that have left `_synced_watches`; they wait for the rest of `_held_groups`."""
+        self._large_revision_cohort = WatchIndex(0)
+        """The groups that have left `_synced_watches`; they wait for the other held groups."""
         self._future_watches: OOBTree[tuple[int, int], Watch] = (
             OOBTree()
         )  # by start revision and arrival order
@@ -99,12 +99,12 @@ class Watches:
         self._removed_watch_count = 0
         self._unpublished_revisions: deque[tuple[int, Changes]] = deque()
         self._unpublished_bytes = 0
-        self._large_revisions = LargeRevisionTracker()
+        self._large_revision_tracker = LargeRevisionTracker()
         self.count = 0
         self.delivered_event_count = 0
         self.revision: int = store.revision
         self.wake: Callable[[], None] = _do_nothing
-        store.on_large_revision_slice = self._match_large_slice
+        store.on_large_revision_slice = self._match_large_revision_slice
 
     # Adding and removing watches.
 
@@ -180,12 +180,12 @@ class Watches:
             self.wake()
 
     @property
-    def unpublished_count(self) -> int:
+    def unpublished_revision_count(self) -> int:
         """The number of revisions queued for delivery to synced watches."""
         return len(self._unpublished_revisions)
 
     @property
-    def lagging_count(self) -> int:
+    def lagging_watch_count(self) -> int:
         """The number of watches that must catch up from history."""
         return self.count - self._synced_watches.count - len(self._future_watches)
 
@@ -205,7 +205,7 @@ class Watches:
                 CHANGE_OVERHEAD_BYTES + (0 if record is None else len(record)) for _, _, record in changes
             )
             self.wake()
-        if self._held_groups:
+        if self._groups_held_at_large_revision:
             self.wake()
 
     def _publish_queued_revisions(self) -> None:
@@ -219,11 +219,11 @@ class Watches:
         while unpublished and sent < DELIVERIES_PER_SLICE and size < SLICE_BYTES:
             main, revision_changes = unpublished.popleft()
             if not revision_changes[0][1]:  # too many changes to send within a turn
-                self._hold_affected_groups(main)
+                self._hold_groups_at_large_revision(main)
                 self._start_future_watches(main + 1)
                 continue
             self.revision = main
-            deliveries = self._matching_deliveries(main, revision_changes)
+            deliveries = self._build_synced_deliveries(main, revision_changes)
             sent += len(revision_changes) * CHANGE_MATCH_COST
             self._start_future_watches(main + 1)
             removal_count = self._removed_watch_count
@@ -243,8 +243,8 @@ class Watches:
         """Record that synced watches are up to date through ``revision``."""
         self.revision = revision
         self._synced_watches.next = revision + 1
-        if self._large_revisions.last_revision <= revision:
-            self._large_revisions = LargeRevisionTracker()
+        if self._large_revision_tracker.last_revision <= revision:
+            self._large_revision_tracker = LargeRevisionTracker()
             self._synced_watches.new_groups = None
 
     def _start_future_watches(self, revision: int) -> None:
@@ -254,7 +254,7 @@ class Watches:
                 self._remove_watch(watch)
                 self._synced_watches.add(watch)
 
-    def _matching_deliveries(
+    def _build_synced_deliveries(
         self, main: int, revision_changes: Changes
     ) -> list[tuple[WatchGroup, Any, Sequence[Watch], Batch]]:
         """Return the synced watches that match a revision, by group and receiver, with their events."""
@@ -274,41 +274,43 @@ class Watches:
         if self._store.changes is not None:
             self._store.changes = []
             self._unpublished_revisions.clear()
-            self._large_revisions = LargeRevisionTracker()
+            self._large_revision_tracker = LargeRevisionTracker()
             self._mark_synced_as_lagging(self._store.revision)
 
     def _mark_synced_as_lagging(self, revision: int) -> None:
         """Mark all synced watches as lagging, so that they read events up to ``revision`` from the store."""
-        while self._held_groups:  # these need an earlier revision than the others
-            self._unsync_held_groups()
+        while self._groups_held_at_large_revision:  # these need an earlier revision than the others
+            self._move_held_groups_to_lagging()
         cohort, self._synced_watches = self._synced_watches, WatchIndex(revision + 1, synced=True)
         cohort.synced = False
         cohort.new_groups, self._synced_watches.new_groups = None, []
         self._advance_synced_revision(revision)
-        self._queue_cohort(cohort)
+        self._queue_lagging_cohort(cohort)
         for watch in list(self._future_watches.values((0, 0), (revision + 2, 0))):
             self._remove_watch(watch)
             self._place_watch(watch)
 
     # Large revisions.
 
-    def _match_large_slice(self, changes: Changes) -> None:
+    def _match_large_revision_slice(self, changes: Changes) -> None:
         """Record which synced watches match a batch of key changes from a very large, open transaction."""
         if self._synced_watches.new_groups is None:
             self._synced_watches.new_groups = []
-        self._large_revisions.match_changes(self._synced_watches, changes)
+        self._large_revision_tracker.match_changes(self._synced_watches, changes)
 
-    def _hold_affected_groups(self, main: int) -> None:
+    def _hold_groups_at_large_revision(self, main: int) -> None:
         """Mark the watch groups affected by a very large revision to read its events from the store later."""
-        if main < self._large_revisions.first_revision:  # the first watch was added during this revision
+        if (
+            main < self._large_revision_tracker.first_revision
+        ):  # the first watch was added during this revision
             self._mark_synced_as_lagging(main)
             return
         synced = self._synced_watches
         assert synced.new_groups is not None, "newly added watch groups were not tracked"
-        for group in self._large_revisions.take_affected_groups(synced.new_groups):
+        for group in self._large_revision_tracker.take_affected_groups(synced.new_groups):
             if group.home is synced and not group.held:
                 group.held = main
-                self._held_groups.append(group)
+                self._groups_held_at_large_revision.append(group)
         synced.new_groups = []
         self._advance_synced_revision(main)
 
@@ -342,17 +344,17 @@ class Watches:
                 self._unpublished_revisions
                 or self._lagging_watches
                 or self._lagging_cohorts
-                or self._held_groups
+                or self._groups_held_at_large_revision
                 or catch_ups
             ):
                 self._publish_queued_revisions()
                 self._group_lagging_watches()
-                gather_slices = gather_slices + 1 if self._lagging_watches else GATHER_SLICES_MAX
-                if self._held_groups:
-                    self._unsync_held_groups()
+                gather_slices = gather_slices + 1 if self._lagging_watches else COHORT_GATHERING_SLICES_MAX
+                if self._groups_held_at_large_revision:
+                    self._move_held_groups_to_lagging()
                 elif (
                     self._lagging_cohorts
-                    and gather_slices >= GATHER_SLICES_MAX
+                    and gather_slices >= COHORT_GATHERING_SLICES_MAX
                     and len(catch_ups) < CONCURRENT_CATCH_UPS_MAX
                 ):
                     catch_ups.append(self._catch_up_next_cohort())
@@ -384,16 +386,16 @@ class Watches:
                 cohort.next = min(cohort.next, next)
                 cohort.add(watch)
 
-    def _queue_cohort(self, cohort: WatchIndex) -> None:
+    def _queue_lagging_cohort(self, cohort: WatchIndex) -> None:
         """Queue a non-empty group of unsynced watches for its next history read."""
         if cohort.count:
             self._next_watch_sequence += 1
             self._lagging_cohorts[self._next_watch_sequence] = cohort
             self.wake()
 
-    def _unsync_held_groups(self) -> None:
+    def _move_held_groups_to_lagging(self) -> None:
         """Move a bounded number of watch groups affected by a very large revision from synced to lagging."""
-        held, leaving = self._held_groups, self._unsyncing_cohort
+        held, leaving = self._groups_held_at_large_revision, self._large_revision_cohort
         if not leaving.count:
             leaving.next = held[0].held
         for _ in range(min(len(held), GROUPS_PER_SLICE)):
@@ -401,8 +403,8 @@ class Watches:
             if group.receivers:
                 leaving.bring(group)
         if not held:
-            self._unsyncing_cohort = WatchIndex(0)
-            self._queue_cohort(leaving)
+            self._large_revision_cohort = WatchIndex(0)
+            self._queue_lagging_cohort(leaving)
 
     def _catch_up_next_cohort(self) -> Work[None]:
         """Deliver the next batch of past events to the set of lagging watches that has waited longest."""
@@ -424,7 +426,7 @@ class Watches:
             if cohort.next > self.revision:
                 cohort = self._move_groups_to_synced(cohort)
         finally:
-            self._queue_cohort(cohort)
+            self._queue_lagging_cohort(cohort)
 
     def _cancel_compacted_in_cohort(self, cohort: WatchIndex, compacted: int) -> Work[None]:
         """Cancel each lagging watch in ``cohort`` whose next revision has been compacted."""
@@ -448,7 +450,7 @@ class Watches:
         if (
             synced.count < min(cohort.count, GROUPS_PER_SLICE)
             and synced.new_groups is None
-            and not self._held_groups
+            and not self._groups_held_at_large_revision
         ):
             # Move the smaller set into the larger one.
             synced.synced, cohort.synced = False, True

@@ -219,7 +219,7 @@ class WatchIndex:
                 if group is not None:
                     found.setdefault(group, []).append(change)
                 if table.groups_by_range:
-                    for group in table.groups_by_range.containing(change.key):
+                    for group in table.groups_by_range.values_containing_key(change.key):
                         found.setdefault(group, []).append(change)
         return found
 
@@ -229,4 +229,4 @@ class WatchIndex:
             for keys in (puts if options.puts else (), deletes if options.deletes else ()):
                 if keys:
                     yield from filter(None, map(table.groups_by_key.get, keys))
-                    yield from table.groups_by_range.containing_any(keys)
+                    yield from table.groups_by_range.values_containing_any_key(keys)

@@ -20,11 +20,11 @@ from twistedetcd.interfaces import Batch, IBackend, IOverlay, IReadTransaction
 from twistedetcd.schema import KEY
 from twistedetcd.util.work import SLICE_BYTES
 
-OPERATIONS_MAX = 100_000
-BYTES_MAX = 64 * 1024 * 1024
-RECORD_REMOVALS_MAX = 10_000  # far below OPERATIONS_MAX, so that a compaction does not get proposals refused
-PART_RECORDS_MAX = 40_000  # resizing, copying or freeing a larger dictionary takes milliseconds
-CACHE_BYTES_MAX = 32 * 1024 * 1024  # the record cache is cleared when it exceeds this
+BUFFERED_OPERATIONS_MAX = 100_000
+BUFFERED_BYTES_MAX = 64 * 1024 * 1024
+RECORD_REMOVALS_MAX = 10_000  # far below BUFFERED_OPERATIONS_MAX, so compaction cannot block proposals
+RECORDS_PER_CHUNK_MAX = 40_000  # resizing, copying or freeing a larger dictionary takes milliseconds
+RECORD_CACHE_BYTES_MAX = 32 * 1024 * 1024  # the record cache is cleared when it exceeds this
 READ_BYTES_MAX = 4 * SLICE_BYTES  # maximum size of the records read in one call
 
 BucketWrites = dict[bytes, bytes | None]
@@ -50,30 +50,30 @@ class WriteBuffer:
         self._sealed_batch: Batch | None = None
         # Most writes are records, so they are buffered separately.  Each is written once, in ascending key
         # order, and deleted at most once.
-        self._records: BucketWrites = {}
+        self._newest_record_chunk: BucketWrites = {}
         self._record_chunks: list[BucketWrites] = []
         """Immutable chunks of earlier records from the sealed and open batches, oldest first."""
-        self._sealed_record_chunks = 0  # the number of parts in the sealed batch
+        self._sealed_chunk_count = 0  # the number of parts in the sealed batch
         self._removed_records: BucketWrites = {}
         self._sealed_removed_records: BucketWrites = {}
         self._record_cache: dict[bytes, bytes] = {}  # records are immutable, so only deletion invalidates one
         self._record_cache_bytes = 0
         self.record_bytes_max = 0
         self.operations = 0
-        self.operations_max = OPERATIONS_MAX
+        self.operations_max = BUFFERED_OPERATIONS_MAX
         self.bytes = 0
-        self._sealed_bytes = 0  # total size of all batches sealed so far
+        self._total_sealed_bytes = 0  # total size of all batches sealed so far
         self.is_sealable = True
 
     @property
     def written_bytes(self) -> int:
         """The total size of the keys and values written since startup."""
-        return self._sealed_bytes + self.bytes
+        return self._total_sealed_bytes + self.bytes
 
     @property
     def is_full(self) -> bool:
         """Whether the buffer is full, so that proposals must wait until a batch is committed."""
-        return self.operations >= self.operations_max or self.bytes >= BYTES_MAX
+        return self.operations >= self.operations_max or self.bytes >= BUFFERED_BYTES_MAX
 
     @property
     def has_removal_backlog(self) -> bool:
@@ -84,15 +84,15 @@ class WriteBuffer:
 
     def put_record(self, record_key: bytes, record: bytes) -> None:
         """Append a record to the ``key`` bucket.  Its key must exceed all existing record keys."""
-        self._records[record_key] = record
+        self._newest_record_chunk[record_key] = record
         self.operations += 1
         size = len(record)
         self.bytes += size + 18
         if size > self.record_bytes_max:
             self.record_bytes_max = size
-        if len(self._records) >= PART_RECORDS_MAX:
-            self._record_chunks.append(self._records)
-            self._records = {}
+        if len(self._newest_record_chunk) >= RECORDS_PER_CHUNK_MAX:
+            self._record_chunks.append(self._newest_record_chunk)
+            self._newest_record_chunk = {}
 
     def remove_record(self, record_key: bytes) -> None:
         """Delete a record from the ``key`` bucket."""
@@ -120,7 +120,7 @@ class WriteBuffer:
 
     def record(self, record_key: bytes) -> bytes:
         """Return the encoded ``KeyValue`` at a revision key; raise a fatal `BackendError` if missing."""
-        record = self._records.get(record_key) or self._record_cache.get(record_key)
+        record = self._newest_record_chunk.get(record_key) or self._record_cache.get(record_key)
         if record is None:
             for part in self._record_chunks:
                 record = part.get(record_key)
@@ -139,7 +139,7 @@ class WriteBuffer:
         found: list[bytes | None] = list(map(self._record_cache.get, record_keys))
         if None not in found:
             return found  # type: ignore[return-value]
-        if not self._records and not self._record_chunks:
+        if not self._newest_record_chunk and not self._record_chunks:
             missing = [key for key, record in zip(record_keys, found, strict=True) if record is None]
             read = self._backend_view.get_many(KEY, missing)
             if len(read) == len(missing):
@@ -170,7 +170,7 @@ class WriteBuffer:
 
     def _cache_record(self, record_key: bytes, record: bytes) -> None:
         self._record_cache_bytes += len(record)
-        if self._record_cache_bytes > CACHE_BYTES_MAX:
+        if self._record_cache_bytes > RECORD_CACHE_BYTES_MAX:
             self._record_cache.clear()
             self._record_cache_bytes = len(record)
         self._record_cache[record_key] = record
@@ -195,7 +195,12 @@ class WriteBuffer:
     def _uncommitted_layers(self, bucket: bytes) -> list[Mapping[bytes, bytes | None]]:
         """Return a bucket's uncommitted writes as a list of mappings; later ones take precedence."""
         if bucket == KEY:
-            return [*self._record_chunks, self._records, self._sealed_removed_records, self._removed_records]
+            return [
+                *self._record_chunks,
+                self._newest_record_chunk,
+                self._sealed_removed_records,
+                self._removed_records,
+            ]
         return [
             batch[bucket] for batch in (self._sealed_batch, self._open_batch) if batch and bucket in batch
         ]
@@ -211,7 +216,7 @@ class WriteBuffer:
         found: list[tuple[bytes, bytes]] = []
         size = 0
         parts, removed = (
-            (*self._record_chunks, self._records),
+            (*self._record_chunks, self._newest_record_chunk),
             (self._sealed_removed_records, self._removed_records),
         )
         for item in _records_in_order(self._backend_view, parts, removed, start, end):
@@ -223,7 +228,7 @@ class WriteBuffer:
 
     def pin(self) -> PinnedRecords:
         """Return a point-in-time view of the records, which the caller must close."""
-        parts = (*self._record_chunks, self._records.copy())
+        parts = (*self._record_chunks, self._newest_record_chunk.copy())
         return PinnedRecords(
             self._backend.read(), parts, (self._sealed_removed_records, self._removed_records.copy())
         )
@@ -240,9 +245,9 @@ class WriteBuffer:
         assert self.is_sealable, "a partial transaction must not be committed"
         if not self.operations:
             return None
-        if self._records:
-            self._record_chunks.append(self._records)
-        self._sealed_record_chunks, self._sealed_removed_records = (
+        if self._newest_record_chunk:
+            self._record_chunks.append(self._newest_record_chunk)
+        self._sealed_chunk_count, self._sealed_removed_records = (
             len(self._record_chunks),
             self._removed_records,
         )
@@ -255,17 +260,17 @@ class WriteBuffer:
                 else BatchRecords(tuple(self._record_chunks), self._removed_records)
             )
             self._sealed_batch = {KEY: records, **self._open_batch}
-        self._open_batch, self._records, self._removed_records = {}, {}, {}
-        self._sealed_bytes += self.bytes
+        self._open_batch, self._newest_record_chunk, self._removed_records = {}, {}, {}
+        self._total_sealed_bytes += self.bytes
         self.operations = self.bytes = 0
         return self._sealed_batch
 
     def drop_committed_batch(self) -> list[BucketWrites]:
         """Drop the batch that the backend has just committed; return its now unused record dictionaries."""
         self._backend_view.renew()
-        parts = self._record_chunks[: self._sealed_record_chunks]
-        del self._record_chunks[: self._sealed_record_chunks]
-        self._sealed_batch, self._sealed_record_chunks, self._sealed_removed_records = None, 0, {}
+        parts = self._record_chunks[: self._sealed_chunk_count]
+        del self._record_chunks[: self._sealed_chunk_count]
+        self._sealed_batch, self._sealed_chunk_count, self._sealed_removed_records = None, 0, {}
         return parts
 
     def renew(self) -> None:

@@ -15,18 +15,18 @@ from pathlib import Path
 
 from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto, FileDescriptorSet
 
-HERE = Path(__file__).parent
-ROOT = HERE.parent.parent
-LITERAL_WIDTH = 100
+PB_DIRECTORY = Path(__file__).parent
+REPOSITORY_ROOT = PB_DIRECTORY.parent.parent
+BYTES_LITERAL_WIDTH = 100
 
-HEADER = "# Made from {proto} by `make proto`: change that file, not this one.\n"
-STUB_HEADER = HEADER + "# {protoc}\n"
+MODULE_HEADER = "# Made from {proto} by `make proto`: change that file, not this one.\n"
+STUB_HEADER = MODULE_HEADER + "# {protoc}\n"
 
 
 def protoc(*arguments: str) -> str:
     """Run protoc in the repository root and return its output, or raise ``CalledProcessError``."""
     command = [sys.executable, "-m", "grpc_tools.protoc", *arguments]
-    return subprocess.run(command, check=True, cwd=ROOT, stdout=subprocess.PIPE, text=True).stdout
+    return subprocess.run(command, check=True, cwd=REPOSITORY_ROOT, stdout=subprocess.PIPE, text=True).stdout
 
 
 def generate(version: str) -> dict[str, str]:
@@ -35,7 +35,7 @@ def generate(version: str) -> dict[str, str]:
 
     The stubs' headers record protoc's ``version``, because their content depends on it.
     """
-    protos = sorted(str(path.relative_to(ROOT)) for path in HERE.glob("*.proto"))
+    protos = sorted(str(path.relative_to(REPOSITORY_ROOT)) for path in PB_DIRECTORY.glob("*.proto"))
     texts = {}
     with tempfile.TemporaryDirectory() as scratch:
         descriptors = Path(scratch, "descriptors")
@@ -44,7 +44,7 @@ def generate(version: str) -> dict[str, str]:
         for file in files:
             stem = Path(file.name).stem
             proto = f"{stem}.proto"
-            texts[f"{stem}_pb2.py"] = HEADER.format(proto=proto) + module_text(file)
+            texts[f"{stem}_pb2.py"] = MODULE_HEADER.format(proto=proto) + module_text(file)
             stub = Path(scratch, file.name).with_name(f"{stem}_pb2.pyi").read_text()
             texts[f"{stem}_pb2.pyi"] = STUB_HEADER.format(proto=proto, protoc=version) + stub
     return texts
@@ -57,7 +57,9 @@ def module_text(file: FileDescriptorProto) -> str:
     imports = [f"{Path(name).stem}_pb2" for name in file.dependency]
     lines = ["from twistedetcd.pb import " + ", ".join(sorted(imports))] if imports else []
     lines += ["from twistedetcd.pb.pool import define", "", "define(", "    globals(),"]
-    lines += [f"    {literal}" for literal in _literals(file.SerializeToString(deterministic=True))]
+    lines += [
+        f"    {literal}" for literal in _split_into_bytes_literals(file.SerializeToString(deterministic=True))
+    ]
     return "\n".join([*lines, ")", ""])
 
 
@@ -69,11 +71,11 @@ def _clear_json_names(message: DescriptorProto) -> None:
         _clear_json_names(nested)
 
 
-def _literals(data: bytes) -> Iterator[str]:
+def _split_into_bytes_literals(data: bytes) -> Iterator[str]:
     start = 0
     while start < len(data):
-        end = min(len(data), start + LITERAL_WIDTH)
-        while len(repr(data[start:end])) > LITERAL_WIDTH:
+        end = min(len(data), start + BYTES_LITERAL_WIDTH)
+        while len(repr(data[start:end])) > BYTES_LITERAL_WIDTH:
             end -= 1
         yield repr(data[start:end])
         start = end
@@ -82,7 +84,7 @@ def _literals(data: bytes) -> Iterator[str]:
 def main() -> None:
     """Regenerate the modules and stubs in this directory."""
     for name, text in generate(protoc("--version").strip()).items():
-        (HERE / name).write_text(text)
+        (PB_DIRECTORY / name).write_text(text)
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
 from google.protobuf.message_factory import GetMessageClass
 
-POOL = DescriptorPool()
+DESCRIPTOR_POOL = DescriptorPool()
 """The descriptor pool for this package's messages."""
 
 
@@ -24,7 +24,7 @@ def define(namespace: dict[str, Any], serialized_file: bytes) -> None:
 
     The file's dependencies must already be defined.
     """
-    file: FileDescriptor = POOL.AddSerializedFile(serialized_file)
+    file: FileDescriptor = DESCRIPTOR_POOL.AddSerializedFile(serialized_file)
     namespace["DESCRIPTOR"] = file
     for name, enum in file.enum_types_by_name.items():
         namespace[name] = EnumTypeWrapper(enum)

@@ -3,20 +3,20 @@
 from twistedetcd.pb.rpc_pb2 import Compare, DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest
 
 
-def prefix_of(name: bytes) -> tuple[bytes, bytes]:
+def candidate_key_range(name: bytes) -> tuple[bytes, bytes]:
     """Return the key range of the candidates for a lock or election."""
     return name + b"/", name + b"0"
 
 
-def first_in(name: bytes) -> RangeRequest:
+def first_candidate_request(name: bytes) -> RangeRequest:
     """Build a request for the oldest candidate of a lock or election: the holder or leader."""
-    key, end = prefix_of(name)
+    key, end = candidate_key_range(name)
     return RangeRequest(
         key=key, range_end=end, sort_target=RangeRequest.CREATE, sort_order=RangeRequest.ASCEND, limit=1
     )
 
 
-def created_at(key: bytes, revision: int) -> Compare:
+def create_revision_equals(key: bytes, revision: int) -> Compare:
     """Compares a key's create revision; ``revision`` 0 means that the key does not exist."""
     return Compare(key=key, target=Compare.CREATE, result=Compare.EQUAL, create_revision=revision)
 
@@ -24,7 +24,7 @@ def created_at(key: bytes, revision: int) -> Compare:
 def delete_candidate(key: bytes, revision: int) -> TxnRequest:
     """Build a request that deletes a lock or election candidate's key, unless it has been recreated."""
     delete = RequestOp(request_delete_range=DeleteRangeRequest(key=key))
-    return TxnRequest(compare=[created_at(key, revision)], success=[delete])
+    return TxnRequest(compare=[create_revision_equals(key, revision)], success=[delete])
 
 
 def candidate_key(name: bytes, lease: int) -> bytes:
@@ -32,9 +32,9 @@ def candidate_key(name: bytes, lease: int) -> bytes:
     return name + b"/%x" % lease
 
 
-def last_before(name: bytes, revision: int) -> RangeRequest:
+def previous_candidate_request(name: bytes, revision: int) -> RangeRequest:
     """Build a request for the lock or election candidate just ahead of the one created at ``revision``."""
-    request = first_in(name)
+    request = first_candidate_request(name)
     request.sort_order = RangeRequest.DESCEND
     request.max_create_revision = revision - 1
     return request

@@ -31,7 +31,7 @@ class Method:
         return f"/{self.service}/{self.name}"
 
 
-def _methods(file: FileDescriptor) -> Iterator[Method]:
+def _rpc_methods_in_file(file: FileDescriptor) -> Iterator[Method]:
     # Read the streaming flags from the proto, because some protobuf versions omit them from descriptors.
     proto = FileDescriptorProto()
     file.CopyToProto(proto)
@@ -53,7 +53,7 @@ METHODS: Mapping[str, Method] = MappingProxyType(
     {
         method.path: method
         for module in (rpc_pb2, v3lock_pb2, v3election_pb2, health_pb2, inspect_pb2)
-        for method in _methods(module.DESCRIPTOR)
+        for method in _rpc_methods_in_file(module.DESCRIPTOR)
     }
 )
 """All gRPC methods, by request path."""

@@ -17,11 +17,11 @@ from twisted.python.failure import Failure
 
 from twistedetcd.interfaces import IImage, IRaftReceiver, PeerStatistics
 from twistedetcd.peers.limits import RECONNECT_DELAY_SECONDS_MAX, PeerConnectionLimits
-from twistedetcd.peers.native.connection import PEER_SPEAKS_HTTP_CODE, PeerConnection, Refused
+from twistedetcd.peers.native.connection import PEER_SPEAKS_HTTP_CODE, CloseReason, PeerConnection
 from twistedetcd.peers.native.dialing import ReconnectingConnection
 from twistedetcd.peers.native.frames import Hello
 from twistedetcd.peers.native.transport import PeerTransport
-from twistedetcd.peers.port import Network
+from twistedetcd.peers.port import PeerNetwork
 from twistedetcd.peers.rafthttp.headers import AdvertisedMemberInfo
 from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
 from twistedetcd.protocols.yielding import YieldCPU, never_yield
@@ -38,7 +38,7 @@ class AutoTransport(PeerTransport):
     def __init__(
         self,
         clock: IReactorTime,
-        network: Network,
+        network: PeerNetwork,
         jitter: Callable[[], float],
         advertised: AdvertisedMemberInfo,
         limits: PeerConnectionLimits,
@@ -76,10 +76,15 @@ class AutoTransport(PeerTransport):
         return local_hello
 
     def line_lost(
-        self, member: int, line: ReconnectingConnection, why: Refused | Failure, was_open: bool, dropped: bool
+        self,
+        member: int,
+        line: ReconnectingConnection,
+        why: CloseReason | Failure,
+        was_open: bool,
+        dropped: bool,
     ) -> None:
         if (
-            isinstance(why, Refused)
+            isinstance(why, CloseReason)
             and why.code == PEER_SPEAKS_HTTP_CODE
             and self.active_since(member) is None
         ):
@@ -110,7 +115,7 @@ class AutoTransport(PeerTransport):
         if peer is not None:
             super().remove_peer(member)
             self._rafthttp_transport.add_peer(member, peer.urls)
-            self._rpc.lost(member)
+            self._rpc.fail_requests_to(member)
 
     # Dispatching.
 

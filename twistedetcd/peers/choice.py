@@ -19,7 +19,7 @@ NO_TRANSPORT = "none"
 
 
 @implementer(IPeerTransport)
-class NoPeers:
+class NullPeerTransport:
     """A no-op peer transport for single-member clusters."""
 
     def start(self, receiver: IRaftReceiver) -> None:
@@ -59,9 +59,9 @@ class NoPeersFactory:
     help = "No peer connections; for single-member clusters only."
     options: ClassVar[dict[str, PluginOption]] = {}
 
-    def open(self, config: Any, reactor: Any, **options: Any) -> NoPeers:
+    def open(self, config: Any, reactor: Any, **options: Any) -> NullPeerTransport:
         """Return a transport that opens no peer connections."""
-        return NoPeers()
+        return NullPeerTransport()
 
 
 @implementer(IPeerTransport)

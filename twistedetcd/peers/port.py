@@ -33,7 +33,7 @@ _RAFT_REQUEST_PREFIX_BYTES = len(b"OPTIONS /raft/")
 _log = Logger()
 
 
-class Network(Protocol):
+class PeerNetwork(Protocol):
     """The network operations that the peer transport needs: listening and dialing."""
 
     def listen(self, factory: IProtocolFactory) -> Sequence[IListeningPort]:
@@ -52,7 +52,7 @@ class PeerPortOwner(Protocol):
     """Provides the protocols for connections that other members open to the peer port."""
 
     def accepted(self) -> IProtocol:
-        """Return the protocol for an inbound peer connection. It must have an ``is_member`` attribute."""
+        """Return the protocol for an inbound peer connection; it needs an ``is_from_member`` attribute."""
 
 
 class PeerPortProtocol(TwistedProtocol):
@@ -67,9 +67,9 @@ class PeerPortProtocol(TwistedProtocol):
         self._first_bytes_timer: IDelayedCall | None = None
 
     @property
-    def is_member(self) -> bool:
+    def is_from_member(self) -> bool:
         """Whether the remote end has identified itself as a member."""
-        return getattr(self._inner_protocol, "is_member", False)
+        return getattr(self._inner_protocol, "is_from_member", False)
 
     def connectionMade(self) -> None:
         self._factory.connections[self] = None
@@ -154,7 +154,7 @@ class PeerPortFactory(Factory):
     def buildProtocol(self, addr: IAddress | None) -> PeerPortProtocol | None:
         if len(self.connections) >= CONNECTIONS_MAX:
             self.log_rejection(addr, f"too many open connections (limit {CONNECTIONS_MAX})")
-            oldest = next((one for one in self.connections if not one.is_member), None)
+            oldest = next((one for one in self.connections if not one.is_from_member), None)
             if oldest is None:
                 return None
             # A flood cannot lock a member out: its handshake arrives before its connection is the oldest.

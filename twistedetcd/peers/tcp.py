@@ -31,7 +31,7 @@ from twistedetcd.protocols.tls import ClientTLS, TLSFileError, TLSOptions
 from twistedetcd.protocols.tls.addresses import SystemResolver, find_address_mismatch
 from twistedetcd.protocols.tls.admission import CertificateCheckFactory
 from twistedetcd.protocols.yielding import CPUYielder
-from twistedetcd.sockets.endpoints import SecureEndpoint
+from twistedetcd.sockets.endpoints import TLSClientEndpoint
 from twistedetcd.sockets.listening import listen, wrap_in_tls
 from twistedetcd.sockets.resolver import HostResolver, ResolvingEndpoint
 from twistedetcd.sockets.reuse import CancellableEndpoint
@@ -49,7 +49,7 @@ ETCD_COMPATIBLE_TRANSPORTS = ("auto", "rafthttp")
 
 class TCPNetwork:
     """
-    Dials and listens on the sockets of a reactor; see `twistedetcd.peers.port.Network`.
+    Dials and listens on the sockets of a reactor; see `twistedetcd.peers.port.PeerNetwork`.
 
     Args:
         config: The member's configuration.
@@ -89,7 +89,7 @@ class TCPNetwork:
     def _with_san_verification(self, factory: IProtocolFactory) -> IProtocolFactory:
         """Wrap ``factory`` to verify each peer's source address against its certificate's SANs."""
         try:
-            is_strict = enforces_peer_sans(self._config, self._is_first_start)
+            closes_on_failed_check = enforces_peer_sans(self._config, self._is_first_start)
         except OSError as error:
             raise MemberError(str(error)) from error
         if self._config.peer_skip_client_san_verification:
@@ -98,9 +98,9 @@ class TCPNetwork:
         return CertificateCheckFactory(
             factory,
             lambda certificate, host: find_address_mismatch(certificate, host, names),
-            self._log_rejection if is_strict else self._warn_san_mismatch,
+            self._log_rejection if closes_on_failed_check else self._warn_san_mismatch,
             self._reactor,
-            is_strict,
+            closes_on_failed_check,
         )
 
     def _log_rejection(self, address: str, reason: str) -> None:
@@ -125,7 +125,7 @@ class TCPNetwork:
         host = parsed_url.hostname or ""
         endpoint = self._plaintext_endpoint(host, parsed_url.port or 0)
         if parsed_url.scheme == "https":
-            return SecureEndpoint(self._client_tls.creator(host), endpoint, self._reactor)
+            return TLSClientEndpoint(self._client_tls.creator(host), endpoint, self._reactor)
         return endpoint
 
     def _plaintext_endpoint(self, host: str, port: int) -> IStreamClientEndpoint:

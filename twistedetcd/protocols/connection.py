@@ -102,7 +102,7 @@ class GRPCProtocol(Protocol):
         except Exception:
             self._abort_after_bug("stream handler failed; closing the connection")
         else:
-            if self.grpc.in_progress > CALLS_IN_FLIGHT_MAX:
+            if self.grpc.unary_calls_in_flight > CALLS_IN_FLIGHT_MAX:
                 self._pause_reading()
         self._turn_scheduler.received(self, calls)
 
@@ -212,8 +212,8 @@ class GRPCProtocol(Protocol):
         """Close the connection after the queued output is sent."""
         if not self._is_closing:
             self._is_closing = True
-            if self.grpc.http2.fault is not None:
-                self._factory.complain_of(self.grpc.peer, str(self.grpc.http2.fault))
+            if self.grpc.http2.connection_error is not None:
+                self._factory.complain_of(self.grpc.peer, str(self.grpc.http2.connection_error))
             self.transport.write(b"".join(self._queued_output))
             self._queued_output.clear()
             self.transport.unregisterProducer()
@@ -272,7 +272,7 @@ class GRPCProtocol(Protocol):
         if (
             self._queued_output_bytes <= QUEUED_OUTPUT_BYTES_MAX
             and not self._is_closing
-            and self.grpc.in_progress <= CALLS_IN_FLIGHT_MAX
+            and self.grpc.unary_calls_in_flight <= CALLS_IN_FLIGHT_MAX
         ):
             self._is_reading = True
             self.transport.resumeProducing()

@@ -31,7 +31,7 @@ from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.http2.framing import PREFACE, QUEUED_RESPONSE_BYTES_MAX
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.log_limit import LogLimiter
-from twistedetcd.protocols.tcp import keep_alive
+from twistedetcd.protocols.tcp import enable_tcp_keepalive
 from twistedetcd.protocols.timeouts import CHECK_INTERVAL_SECONDS, TimeoutScheduler
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.util.log_events import format_address, log_event
@@ -63,7 +63,7 @@ class ClientPortProtocol(Protocol):
 
     def connectionMade(self) -> None:
         self._factory.open_connections += 1
-        keep_alive(self.transport)
+        enable_tcp_keepalive(self.transport)
         self._factory.sniffing_connections[self] = None
         if ISSLTransport.providedBy(self.transport):
             self._start_timeout()
@@ -193,7 +193,7 @@ class ClientPortFactory(Factory):
         self.connections_max = connections_max
         self.keepalive = keepalive or KeepalivePolicy()
         self.counters = counters or CallCounters()
-        self.counters.in_progress.append(self._calls_in_progress)
+        self.counters.active_call_getters.append(self._calls_in_progress)
         self.open_connections = 0
         self.connections_made = 0
         self._is_listening = False
@@ -235,17 +235,17 @@ class ClientPortFactory(Factory):
         """Add a new gRPC connection."""
         self.connections[connection] = None
         self.connections_made += 1
-        self._timeout_scheduler.wake(connection)
+        self._timeout_scheduler.resume_checks(connection)
 
     def wake(self, connection: GRPCProtocol) -> None:
         """Resume timeout checks for an idle connection that has become active."""
         connection.grpc.unread_bytes_max = self._unread_bytes_max
-        self._timeout_scheduler.wake(connection)
+        self._timeout_scheduler.resume_checks(connection)
 
     def connection_lost(self, connection: GRPCProtocol) -> None:
         """Remove a closed connection."""
         self.connections.pop(connection, None)
-        self._timeout_scheduler.forget(connection)
+        self._timeout_scheduler.remove_connection(connection)
         self._stop_timeout_checks()
 
     def complain_of(self, address: IAddress | None, reason: str) -> None:
@@ -273,7 +273,7 @@ class ClientPortFactory(Factory):
             connection.grpc.unread_bytes_max = self._unread_bytes_max
             due = connection.check_timeouts(now)
             if due is not None:
-                self._timeout_scheduler.sleep(connection, due)
+                self._timeout_scheduler.suspend_checks(connection, due)
 
     def drain(self) -> None:
         """Let gRPC connections finish their calls, and close connections whose protocol is still unknown."""

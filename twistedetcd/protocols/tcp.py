@@ -21,7 +21,7 @@ def disable_nagle(transport: Any) -> None:
         transport.setTcpNoDelay(True)
 
 
-def keep_alive(transport: Any) -> None:
+def enable_tcp_keepalive(transport: Any) -> None:
     """Enable TCP keepalive so that a dead host is detected in minutes instead of two hours."""
     if not _is_tcp(transport):
         return

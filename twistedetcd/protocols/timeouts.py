@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from twistedetcd.protocols.connection import GRPCProtocol
 
 CHECK_INTERVAL_SECONDS = 0.1
-SLEEP_SECONDS_MAX = 1e6
+CHECK_SUSPENSION_SECONDS_MAX = 1e6
 """The longest sleep for a connection without a deadline."""
 
 
@@ -50,16 +50,16 @@ class TimeoutScheduler:
                 connection.next_timeout_check_round = None
                 self.connections_to_check[connection] = None
 
-    def wake(self, connection: GRPCProtocol) -> None:
+    def resume_checks(self, connection: GRPCProtocol) -> None:
         """Include a connection in every periodic timeout check from now on."""
-        self.forget(connection)
+        self.remove_connection(connection)
         self.connections_to_check[connection] = None
 
-    def sleep(self, connection: GRPCProtocol, until: float) -> None:
+    def suspend_checks(self, connection: GRPCProtocol, until: float) -> None:
         """Suspend timeout checks for a connection until time ``until``, if it is currently being checked."""
         if connection not in self.connections_to_check:
             return
-        seconds = min(until - self._round_started_at, SLEEP_SECONDS_MAX)
+        seconds = min(until - self._round_started_at, CHECK_SUSPENSION_SECONDS_MAX)
         number = max(
             int((self._round_started_at + seconds) / CHECK_INTERVAL_SECONDS), self._check_round_number + 1
         )
@@ -67,7 +67,7 @@ class TimeoutScheduler:
         self._idle_connections_by_round.setdefault(number, {})[connection] = None
         connection.next_timeout_check_round = number
 
-    def forget(self, connection: GRPCProtocol) -> None:
+    def remove_connection(self, connection: GRPCProtocol) -> None:
         """Remove a connection from the schedule."""
         self.connections_to_check.pop(connection, None)
         if connection.next_timeout_check_round is not None:

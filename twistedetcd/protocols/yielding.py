@@ -18,7 +18,7 @@ SLOW_YIELD_THRESHOLD_SECONDS = 0.001
 """If yields take longer than this on average, other processes are busy and use their whole time slice."""
 YIELD_PAUSE_SECONDS = 10.0
 """How long yielding is suspended after it was found to be slow."""
-standalone = False
+is_standalone_process = False
 """Whether the member has its own process (see `twistedetcd.tap`). An embedded one never yields the CPU."""
 
 YieldCPU: TypeAlias = Callable[[], None]
@@ -30,7 +30,7 @@ def never_yield() -> None:
 
 
 def _yield_if_standalone() -> None:
-    if standalone and hasattr(os, "sched_yield"):
+    if is_standalone_process and hasattr(os, "sched_yield"):
         os.sched_yield()
 
 

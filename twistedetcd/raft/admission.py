@@ -46,7 +46,7 @@ TERM_MAX = 2**63
 """The highest term accepted from a peer; it leaves room for further elections within 64 bits."""
 
 
-def check_admission(raft: Raft, message: Message) -> None:
+def validate_peer_message(raft: Raft, message: Message) -> None:
     """
     Validate a Raft message from another member.
 

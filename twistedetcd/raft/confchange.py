@@ -36,7 +36,7 @@ def restore(state: ConfState, last_index: int, window: Inflights) -> tuple[ConfS
         ConfChangeType.ADD_LEARNER_NODE,
         ConfChangeType.REMOVE_NODE,
     )
-    changer = Changer(ConfState(), {}, last_index, window)
+    changer = ConfChanger(ConfState(), {}, last_index, window)
     incoming = [ConfChangeSingle(add, member) for member in state.voters]
     incoming += [ConfChangeSingle(add_learner, member) for member in state.learners]
     incoming += [ConfChangeSingle(add_learner, member) for member in state.learners_next]
@@ -64,7 +64,7 @@ def _sorted_conf_state(state: ConfState) -> ConfState:
     )
 
 
-class Changer:
+class ConfChanger:
     """
     A mutable copy of a configuration, used to compute one membership change.
 

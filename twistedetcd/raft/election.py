@@ -14,7 +14,7 @@ TRANSFER_CONTEXT = b"CampaignTransfer"
 """Marks vote requests in a leadership transfer, which may be granted even while the old leader is active."""
 
 
-class Campaign(Enum):
+class CampaignType(Enum):
     """The kinds of campaign."""
 
     PRE_ELECTION = 1
@@ -30,10 +30,10 @@ _VOTE_RESPONSE_TYPES = {
 
 def hup(raft: Raft, message: Message) -> None:
     """Handle MsgHup by starting an election, preceded by a pre-vote if that is enabled."""
-    start(raft, Campaign.PRE_ELECTION if raft.config.pre_vote else Campaign.ELECTION)
+    start_election(raft, CampaignType.PRE_ELECTION if raft.config.pre_vote else CampaignType.ELECTION)
 
 
-def start(raft: Raft, campaign: Campaign) -> None:
+def start_election(raft: Raft, campaign: CampaignType) -> None:
     """Start an election, unless this member leads, is not promotable, or has an unapplied config change."""
     if raft.role is Role.LEADER:
         if raft.trace:
@@ -57,15 +57,15 @@ def start(raft: Raft, campaign: Campaign) -> None:
     _request_votes(raft, campaign)
 
 
-def _request_votes(raft: Raft, campaign: Campaign) -> None:
-    if campaign is Campaign.PRE_ELECTION:
+def _request_votes(raft: Raft, campaign: CampaignType) -> None:
+    if campaign is CampaignType.PRE_ELECTION:
         raft.become_pre_candidate()
         request, term = MessageType.PRE_VOTE, raft.term + 1
     else:
         raft.become_candidate()
         request, term = MessageType.VOTE, raft.term
     last, last_term = raft.log.last_index(), raft.log.last_term()
-    context = TRANSFER_CONTEXT if campaign is Campaign.TRANSFER else b""
+    context = TRANSFER_CONTEXT if campaign is CampaignType.TRANSFER else b""
     for voter in raft.tracker.voters():
         if voter == raft.id:
             # Its own vote counts once it is saved, when this message comes back.
@@ -157,7 +157,7 @@ def count_vote(raft: Raft, message: Message) -> None:
     if result is VoteResult.LOST:
         raft.become_follower(raft.term, NO_MEMBER)
     elif result is VoteResult.WON and raft.role is Role.PRE_CANDIDATE:
-        _request_votes(raft, Campaign.ELECTION)
+        _request_votes(raft, CampaignType.ELECTION)
     elif result is VoteResult.WON and raft.id in raft.tracker.votes:
         # Only once its own vote is saved, even if others suffice.  Otherwise this member may:
         # 1. win, and send entries; 2. crash, and forget its vote; 3. win the same term again, and send other

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from twistedetcd.raft.election import Campaign, start
+from twistedetcd.raft.election import CampaignType, start_election
 from twistedetcd.raft.errors import ProposalDroppedError
 from twistedetcd.raft.membership import restore_snapshot
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import NO_MEMBER, Message, MessageType, ReadState, Snapshot
 
 
-def follow_sender(raft: Raft, message: Message) -> None:
+def accept_sender_as_leader(raft: Raft, message: Message) -> None:
     """Handle an append, heartbeat or snapshot: record its sender as leader and reset the election timer."""
     raft.election_elapsed = 0
     raft.lead = message.sender
@@ -30,11 +30,11 @@ def handle_leader_message(raft: Raft, message: Message) -> None:
 def _handle_append(raft: Raft, message: Message) -> None:
     log = raft.log
     if message.index < log.committed:
-        raft.acknowledge(message.sender, log.committed)
+        raft.queue_append_response(message.sender, log.committed)
         return
     last = log.maybe_append(message.index, message.log_term, message.commit, message.entries)
     if last is not None:
-        raft.acknowledge(message.sender, last)
+        raft.queue_append_response(message.sender, last)
         return
     if raft.trace:
         raft.trace(
@@ -76,7 +76,7 @@ def _handle_snapshot(raft: Raft, message: Message) -> None:
             term=snapshot.term,
         )
     index = raft.log.last_index() if restored else raft.log.committed
-    raft.acknowledge(message.sender, index)
+    raft.queue_append_response(message.sender, index)
 
 
 def forward_proposal(raft: Raft, message: Message) -> None:
@@ -99,7 +99,7 @@ def drop_proposal(raft: Raft, message: Message) -> None:
     raise ProposalDroppedError
 
 
-def forward_transfer(raft: Raft, message: Message) -> None:
+def forward_leader_transfer(raft: Raft, message: Message) -> None:
     """Forward a leadership transfer request to the leader, clearing any term set by earlier forwarding."""
     if raft.lead == NO_MEMBER:
         if raft.trace:
@@ -109,7 +109,7 @@ def forward_transfer(raft: Raft, message: Message) -> None:
     raft.send(message._replace(to=raft.lead, term=0))
 
 
-def forward_read(raft: Raft, message: Message) -> None:
+def forward_read_index(raft: Raft, message: Message) -> None:
     """Forward a ReadIndex request to the leader; without a leader it is dropped and the caller retries."""
     if raft.lead == NO_MEMBER:
         if raft.trace:
@@ -119,7 +119,7 @@ def forward_read(raft: Raft, message: Message) -> None:
     raft.send(message._replace(to=raft.lead))
 
 
-def confirm_read(raft: Raft, message: Message) -> None:
+def on_read_index_response(raft: Raft, message: Message) -> None:
     """Record the leader's response to a ReadIndex request that this member forwarded."""
     if len(message.entries) == 1:
         raft.read_states.append(ReadState(message.index, message.entries[0].data))
@@ -139,7 +139,7 @@ def on_timeout_now(raft: Raft, message: Message) -> None:
             term=raft.term,
             sender=message.sender,
         )
-    start(raft, Campaign.TRANSFER)
+    start_election(raft, CampaignType.TRANSFER)
 
 
 def forget_leader(raft: Raft, message: Message) -> None:

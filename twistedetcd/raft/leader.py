@@ -10,7 +10,7 @@ from twistedetcd.raft.changebytes import decode_change
 from twistedetcd.raft.describe import describe, describe_change
 from twistedetcd.raft.errors import ConfChangeError, InvariantError, ProposalDroppedError
 from twistedetcd.raft.progress import Progress, ProgressState
-from twistedetcd.raft.reads import acknowledge, broadcast_heartbeat
+from twistedetcd.raft.reads import broadcast_heartbeat, respond_to_confirmed_reads
 from twistedetcd.raft.replication import append_as_leader, broadcast_append, maybe_commit, send_append
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import (
@@ -25,10 +25,10 @@ from twistedetcd.raft.types import (
 
 _CONF_CHANGE_TYPES = frozenset(ConfChangeType)
 
-MemberHandler: TypeAlias = Callable[[Raft, Message, Progress], None]
+MemberMessageHandler: TypeAlias = Callable[[Raft, Message, Progress], None]
 
 
-def ignore_non_members(handler: MemberHandler) -> Callable[[Raft, Message], None]:
+def ignore_non_members(handler: MemberMessageHandler) -> Callable[[Raft, Message], None]:
     """Wrap a Raft message handler so that it ignores senders outside the cluster configuration."""
 
     @wraps(handler)
@@ -205,10 +205,10 @@ def _on_append_rejected(raft: Raft, message: Message, progress: Progress) -> Non
 def on_heartbeat_response(raft: Raft, message: Message, progress: Progress) -> None:
     """Handle a heartbeat response: resume replication to the member and count the reads it confirms."""
     progress.recent_active = True
-    progress.flow_paused = False
+    progress.append_flow_paused = False
     if progress.match < raft.log.last_index() or progress.state is ProgressState.PROBE:
         send_append(raft, message.sender, progress)
-    acknowledge(raft, message)
+    respond_to_confirmed_reads(raft, message)
 
 
 def on_snapshot_status(raft: Raft, message: Message, progress: Progress) -> None:
@@ -229,7 +229,7 @@ def on_snapshot_status(raft: Raft, message: Message, progress: Progress) -> None
             sender=message.sender,
             progress=str(progress),
         )
-    progress.flow_paused = True
+    progress.append_flow_paused = True
 
 
 def on_unreachable(raft: Raft, message: Message, progress: Progress) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twistedetcd.raft.confchange import Changer, restore
+from twistedetcd.raft.confchange import ConfChanger, restore
 from twistedetcd.raft.describe import describe
 from twistedetcd.raft.errors import ConfChangeError, InvariantError
 from twistedetcd.raft.progress import Progress
@@ -19,7 +19,9 @@ def apply_conf_change(raft: Raft, change: ConfChangeV2) -> ConfState:
         InvariantError: The change was committed, but the configuration does not allow it.
     """
     tracker = raft.tracker
-    changer = Changer(tracker.configuration, tracker.members, raft.log.last_index(), raft.inflights_template)
+    changer = ConfChanger(
+        tracker.configuration, tracker.members, raft.log.last_index(), raft.inflights_template
+    )
     try:
         changer.change(change)
     except ConfChangeError as error:

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from twistedetcd.raft.acknowledged import on_entries_applied
-from twistedetcd.raft.admission import check_admission
+from twistedetcd.raft.admission import validate_peer_message
 from twistedetcd.raft.changebytes import encode_change
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.errors import InvariantError
@@ -286,7 +286,7 @@ class RawNode:
             ConfChangeError: A forwarded membership change is malformed, or a snapshot's configuration is
                 invalid.  As with the other errors, nothing is changed.
         """
-        check_admission(self._raft, message)
+        validate_peer_message(self._raft, message)
         step(self._raft, message)
 
     # Output.
@@ -335,7 +335,7 @@ class RawNode:
             raft.messages += [append] if append else []
             raft.messages += [build_storage_apply_message(raft, committed)] if committed else []
         else:
-            self._queue_responses(snapshot, committed)
+            self._queue_post_persist_responses(snapshot, committed)
         must_sync = bool(entries) or (
             new_hard_state is not None and new_hard_state[:2] != self._hard_state[:2]
         )
@@ -363,7 +363,7 @@ class RawNode:
             log.accept_applying(committed, not self._async_storage_writes)
         return ready
 
-    def _queue_responses(self, snapshot: Snapshot | None, committed: Sequence[Entry]) -> None:
+    def _queue_post_persist_responses(self, snapshot: Snapshot | None, committed: Sequence[Entry]) -> None:
         """Queue the responses to send once a Ready is persisted; keep self-addressed ones for `advance`."""
         raft, unstable = self._raft, self._raft.log.unstable
         for message in raft.messages_after_append:
@@ -389,7 +389,7 @@ class RawNode:
             raft.messages = [message for message in raft.messages if message not in taken]
         return taken
 
-    def take_reads(self) -> tuple[list[ReadState], list[Message]]:
+    def take_read_index_output(self) -> tuple[list[ReadState], list[Message]]:
         """
         Remove and return confirmed reads and ReadIndex messages, while a Ready is still outstanding.
 

@@ -79,7 +79,7 @@ class Progress:
     """The index of the snapshot in flight; 0 outside the SNAPSHOT state."""
     recent_active: bool = False
     """Whether the member was heard from since the last quorum check."""
-    flow_paused: bool = False
+    append_flow_paused: bool = False
     """Whether appends are paused until the member responds."""
     is_learner: bool = False
     sent_commit: int = 0
@@ -90,7 +90,7 @@ class Progress:
         return replace(self)
 
     def _reset_state(self, state: ProgressState) -> None:
-        self.flow_paused = False
+        self.append_flow_paused = False
         self.pending_snapshot = 0
         self.state = state
         self.inflights = self.inflights.empty_copy()
@@ -122,10 +122,10 @@ class Progress:
             if count:
                 self.next += count
                 self.inflights.add(self.next - 1, size)
-            self.flow_paused = self.inflights.full()
+            self.append_flow_paused = self.inflights.full()
         elif self.state is ProgressState.PROBE:
             if count:
-                self.flow_paused = True
+                self.append_flow_paused = True
         else:
             raise InvariantError("sent an append to a member that is waiting for a snapshot")
 
@@ -139,7 +139,7 @@ class Progress:
             return False
         self.match = index
         self.next = max(self.next, index + 1)
-        self.flow_paused = False
+        self.append_flow_paused = False
         return True
 
     def maybe_decrease(self, rejected: int, hint: int) -> bool:
@@ -152,13 +152,13 @@ class Progress:
             if rejected != self.next - 1:
                 return False
             self.next = max(min(rejected, hint + 1), self.match + 1)
-            self.flow_paused = False
+            self.append_flow_paused = False
         self.sent_commit = min(self.sent_commit, self.next - 1)
         return True
 
     def paused(self) -> bool:
         """Return whether replication to this member is paused."""
-        return self.state is ProgressState.SNAPSHOT or self.flow_paused
+        return self.state is ProgressState.SNAPSHOT or self.append_flow_paused
 
     def __str__(self) -> str:
         words = [f"State{self.state.name.title()} match={self.match} next={self.next}"]

@@ -21,7 +21,7 @@ class VoteResult(IntEnum):
     WON = 3
 
 
-def majority_index(voters: Sequence[int], acknowledged: Mapping[int, int]) -> int:
+def majority_acked_index(voters: Sequence[int], acknowledged: Mapping[int, int]) -> int:
     """
     Return the highest index that more than half of the voters have acknowledged.
 
@@ -35,14 +35,14 @@ def majority_index(voters: Sequence[int], acknowledged: Mapping[int, int]) -> in
     return indexes[len(indexes) - (len(indexes) // 2 + 1)]
 
 
-def joint_index(voters: Sequence[int], outgoing: Sequence[int], acknowledged: Mapping[int, int]) -> int:
+def joint_acked_index(voters: Sequence[int], outgoing: Sequence[int], acknowledged: Mapping[int, int]) -> int:
     """Return the highest index acknowledged by majorities of both the incoming and outgoing voters."""
     if not outgoing:
-        return majority_index(voters, acknowledged)
-    return min(majority_index(voters, acknowledged), majority_index(outgoing, acknowledged))
+        return majority_acked_index(voters, acknowledged)
+    return min(majority_acked_index(voters, acknowledged), majority_acked_index(outgoing, acknowledged))
 
 
-def majority_vote(voters: Sequence[int], votes: Mapping[int, bool]) -> VoteResult:
+def majority_vote_result(voters: Sequence[int], votes: Mapping[int, bool]) -> VoteResult:
     """Return the outcome of a majority vote; an empty voter set always wins."""
     if not voters:
         return VoteResult.WON
@@ -54,9 +54,11 @@ def majority_vote(voters: Sequence[int], votes: Mapping[int, bool]) -> VoteResul
     return VoteResult.PENDING if granted + missing >= needed else VoteResult.LOST
 
 
-def joint_vote(voters: Sequence[int], outgoing: Sequence[int], votes: Mapping[int, bool]) -> VoteResult:
+def joint_vote_result(
+    voters: Sequence[int], outgoing: Sequence[int], votes: Mapping[int, bool]
+) -> VoteResult:
     """Return the outcome of a joint vote: won if both voter sets win, lost if either loses."""
-    first, second = majority_vote(voters, votes), majority_vote(outgoing, votes)
+    first, second = majority_vote_result(voters, votes), majority_vote_result(outgoing, votes)
     if first == second:
         return first
     return VoteResult.LOST if VoteResult.LOST in (first, second) else VoteResult.PENDING

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from twistedetcd.raft.types import Message
 
-_CONTEXT_BYTES = 8
+_HEARTBEAT_CONTEXT_BYTES = 8
 
 
 class PendingRead(NamedTuple):
@@ -50,15 +50,15 @@ class ReadIndexQueue:
         self._confirmed_reads_by_member[member] = self._registered_read_count
         return self.heartbeat_context()
 
-    def acknowledge(self, member: int, context: bytes) -> Mapping[int, int]:
+    def record_heartbeat_ack(self, member: int, context: bytes) -> Mapping[int, int]:
         """Record a member's heartbeat response; return how many reads each member has confirmed."""
-        count = int.from_bytes(context, "little") if len(context) == _CONTEXT_BYTES else 0
+        count = int.from_bytes(context, "little") if len(context) == _HEARTBEAT_CONTEXT_BYTES else 0
         # A greater number was never sent.
         if self._confirmed_reads_by_member.get(member, 0) < count <= self._registered_read_count:
             self._confirmed_reads_by_member[member] = count
         return self._confirmed_reads_by_member
 
-    def release(self, count: int) -> list[PendingRead]:
+    def pop_confirmed_reads(self, count: int) -> list[PendingRead]:
         """
         Dequeue and return the ReadIndex requests that a quorum has confirmed.
 
@@ -72,4 +72,8 @@ class ReadIndexQueue:
 
     def heartbeat_context(self) -> bytes:
         """Return the heartbeat context that covers all pending ReadIndex requests; empty if none."""
-        return self._registered_read_count.to_bytes(_CONTEXT_BYTES, "little") if self._pending_reads else b""
+        return (
+            self._registered_read_count.to_bytes(_HEARTBEAT_CONTEXT_BYTES, "little")
+            if self._pending_reads
+            else b""
+        )

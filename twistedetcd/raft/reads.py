@@ -35,12 +35,12 @@ def start_deferred_reads(raft: Raft) -> None:
             _start_read(raft, message)
 
 
-def acknowledge(raft: Raft, message: Message) -> None:
+def respond_to_confirmed_reads(raft: Raft, message: Message) -> None:
     """Respond to the ReadIndex requests that a heartbeat response confirms."""
     if raft.config.lease_based_reads or not message.context:
         return
-    acknowledged = raft.read_only.acknowledge(message.sender, message.context)
-    for read in raft.read_only.release(raft.tracker.quorum_acknowledged_index(acknowledged)):
+    acknowledged = raft.read_only.record_heartbeat_ack(message.sender, message.context)
+    for read in raft.read_only.pop_confirmed_reads(raft.tracker.quorum_acknowledged_index(acknowledged)):
         _respond_to_read(raft, read.request, read.index)
 
 

@@ -34,7 +34,7 @@ def append_as_leader(raft: Raft, entries: Sequence[Entry]) -> bool:
             )
             raft.trace("WARN", text, id=raft.id)
         return False
-    raft.acknowledge(raft.id, raft.log.append(entries))
+    raft.queue_append_response(raft.id, raft.log.append(entries))
     return True
 
 

@@ -14,14 +14,14 @@ from twistedetcd.raft.describe import message_type_name
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import NO_MEMBER, Message, MessageType, Role
 
-Handler: TypeAlias = Callable[[Raft, Message], None]
+MessageHandler: TypeAlias = Callable[[Raft, Message], None]
 
 
-def ignore(raft: Raft, message: Message) -> None:
+def ignore_message(raft: Raft, message: Message) -> None:
     """Do nothing; this is the handler for Raft message types that the current role ignores."""
 
 
-COMMON_HANDLERS: Mapping[MessageType, Handler] = {
+ROLE_INDEPENDENT_HANDLERS: Mapping[MessageType, MessageHandler] = {
     MessageType.HUP: election.hup,
     MessageType.VOTE: election.on_vote_request,
     MessageType.PRE_VOTE: election.on_vote_request,
@@ -29,8 +29,8 @@ COMMON_HANDLERS: Mapping[MessageType, Handler] = {
     MessageType.STORAGE_APPLY_RESP: acknowledged.on_storage_apply_response,
 }
 
-_CANDIDATE_HANDLERS: Mapping[MessageType, Handler] = {
-    **COMMON_HANDLERS,
+_CANDIDATE_HANDLERS: Mapping[MessageType, MessageHandler] = {
+    **ROLE_INDEPENDENT_HANDLERS,
     MessageType.PROP: follower.drop_proposal,
     MessageType.APP: candidate.yield_to_leader,
     MessageType.HEARTBEAT: candidate.yield_to_leader,
@@ -38,24 +38,24 @@ _CANDIDATE_HANDLERS: Mapping[MessageType, Handler] = {
     MessageType.TIMEOUT_NOW: candidate.ignore_timeout_now,
 }
 
-HANDLERS: Mapping[Role, Mapping[MessageType, Handler]] = {
+MESSAGE_HANDLERS_BY_ROLE: Mapping[Role, Mapping[MessageType, MessageHandler]] = {
     Role.FOLLOWER: {
-        **COMMON_HANDLERS,
+        **ROLE_INDEPENDENT_HANDLERS,
         MessageType.PROP: follower.forward_proposal,
-        MessageType.APP: follower.follow_sender,
-        MessageType.HEARTBEAT: follower.follow_sender,
-        MessageType.SNAP: follower.follow_sender,
-        MessageType.TRANSFER_LEADER: follower.forward_transfer,
+        MessageType.APP: follower.accept_sender_as_leader,
+        MessageType.HEARTBEAT: follower.accept_sender_as_leader,
+        MessageType.SNAP: follower.accept_sender_as_leader,
+        MessageType.TRANSFER_LEADER: follower.forward_leader_transfer,
         MessageType.FORGET_LEADER: follower.forget_leader,
         MessageType.TIMEOUT_NOW: follower.on_timeout_now,
-        MessageType.READ_INDEX: follower.forward_read,
-        MessageType.READ_INDEX_RESP: follower.confirm_read,
+        MessageType.READ_INDEX: follower.forward_read_index,
+        MessageType.READ_INDEX_RESP: follower.on_read_index_response,
     },
     # Each counts its own kind of vote only: a late pre-vote must not elect a leader.
     Role.PRE_CANDIDATE: {**_CANDIDATE_HANDLERS, MessageType.PRE_VOTE_RESP: election.count_vote},
     Role.CANDIDATE: {**_CANDIDATE_HANDLERS, MessageType.VOTE_RESP: election.count_vote},
     Role.LEADER: {
-        **COMMON_HANDLERS,
+        **ROLE_INDEPENDENT_HANDLERS,
         MessageType.BEAT: leader.on_beat,
         MessageType.CHECK_QUORUM: leader.check_quorum,
         MessageType.PROP: leader.propose,
@@ -84,7 +84,7 @@ def step(raft: Raft, message: Message) -> None:
         check_term = _handle_higher_term if message.term > raft.term else _handle_lower_term
         if not check_term(raft, message):
             return
-    HANDLERS[raft.role].get(message.type, ignore)(raft, message)
+    MESSAGE_HANDLERS_BY_ROLE[raft.role].get(message.type, ignore_message)(raft, message)
 
 
 def _handle_higher_term(raft: Raft, message: Message) -> bool:

@@ -15,16 +15,16 @@ _get_entry_data = itemgetter(2)
 _ENTRY_OVERHEAD_BYTES_MAX = 3 + 1 + 10 + 10 + 1 + 10
 """An entry's maximum encoding overhead: three tags, type, term, index, and the data's tag and length."""
 
-_DATA_OVERHEAD_BY_BITS = tuple(0 if bits == 0 else 1 + (bits + 6) // 7 for bits in range(64))
+_DATA_FIELD_OVERHEAD_BY_BIT_LENGTH = tuple(0 if bits == 0 else 1 + (bits + 6) // 7 for bits in range(64))
 """Bytes for the data field's tag and length, indexed by the length's bit count.  Empty data is omitted."""
 
 
-_VARINT_SIZE_BY_BITS = tuple((bits + 6) // 7 or 1 for bits in range(65))
+_VARINT_SIZE_BY_BIT_LENGTH = tuple((bits + 6) // 7 or 1 for bits in range(65))
 
 
 def varint_size(value: int) -> int:
     """Return the size of a value of up to 64 bits as a protobuf varint."""
-    return _VARINT_SIZE_BY_BITS[value.bit_length()]
+    return _VARINT_SIZE_BY_BIT_LENGTH[value.bit_length()]
 
 
 def payload_size(entries: Sequence[Entry]) -> int:
@@ -38,11 +38,11 @@ def entry_size(entry: Entry) -> int:
     length = len(data)
     header = (
         3
-        + _VARINT_SIZE_BY_BITS[kind.bit_length()]
-        + _VARINT_SIZE_BY_BITS[term.bit_length()]
-        + _VARINT_SIZE_BY_BITS[index.bit_length()]
+        + _VARINT_SIZE_BY_BIT_LENGTH[kind.bit_length()]
+        + _VARINT_SIZE_BY_BIT_LENGTH[term.bit_length()]
+        + _VARINT_SIZE_BY_BIT_LENGTH[index.bit_length()]
     )
-    return header + _DATA_OVERHEAD_BY_BITS[length.bit_length()] + length
+    return header + _DATA_FIELD_OVERHEAD_BY_BIT_LENGTH[length.bit_length()] + length
 
 
 def encoded_size(entries: Sequence[Entry]) -> int:
@@ -60,11 +60,11 @@ def encoded_size(entries: Sequence[Entry]) -> int:
     if term_and_index_bytes != varint_size(last.term) + varint_size(last.index):
         return sum(map(entry_size, entries))
     lengths = list(map(len, map(_get_entry_data, entries)))
-    overhead = _DATA_OVERHEAD_BY_BITS[min(lengths).bit_length()]
-    if overhead == _DATA_OVERHEAD_BY_BITS[max(lengths).bit_length()]:
+    overhead = _DATA_FIELD_OVERHEAD_BY_BIT_LENGTH[min(lengths).bit_length()]
+    if overhead == _DATA_FIELD_OVERHEAD_BY_BIT_LENGTH[max(lengths).bit_length()]:
         overheads = overhead * len(lengths)
     else:
-        overheads = sum(map(_DATA_OVERHEAD_BY_BITS.__getitem__, map(int.bit_length, lengths)))
+        overheads = sum(map(_DATA_FIELD_OVERHEAD_BY_BIT_LENGTH.__getitem__, map(int.bit_length, lengths)))
     return (4 + term_and_index_bytes) * len(lengths) + sum(lengths) + overheads
 
 

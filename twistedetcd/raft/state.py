@@ -138,7 +138,7 @@ class Raft:
         else:
             self.messages.append(message)
 
-    def acknowledge(self, to: int, index: int) -> None:
+    def queue_append_response(self, to: int, index: int) -> None:
         """Queue a MsgAppResp that acknowledges the log up to ``index``, to be sent once it is persisted."""
         self.messages_after_append.append(Message(MessageType.APP_RESP, to, self.id, self.term, 0, index))
 

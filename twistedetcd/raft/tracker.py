@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from twistedetcd.raft.progress import Progress
-from twistedetcd.raft.quorum import VoteResult, joint_index, joint_vote
+from twistedetcd.raft.quorum import VoteResult, joint_acked_index, joint_vote_result
 from twistedetcd.raft.types import ConfState
 
 
@@ -42,11 +42,11 @@ class ProgressTracker:
 
     def quorum_acknowledged_index(self, acknowledged: Mapping[int, int]) -> int:
         """Return the highest log index or read count that a quorum has acknowledged."""
-        return joint_index(self.configuration.voters, self.configuration.voters_outgoing, acknowledged)
+        return joint_acked_index(self.configuration.voters, self.configuration.voters_outgoing, acknowledged)
 
-    def result(self, votes: dict[int, bool]) -> VoteResult:
+    def vote_result(self, votes: dict[int, bool]) -> VoteResult:
         """Return whether ``votes`` win, lose or are still pending under the current configuration."""
-        return joint_vote(self.configuration.voters, self.configuration.voters_outgoing, votes)
+        return joint_vote_result(self.configuration.voters, self.configuration.voters_outgoing, votes)
 
     def quorum_active(self) -> bool:
         """Return whether the leader has heard from a quorum of voters since the last CheckQuorum round."""
@@ -55,7 +55,7 @@ class ProgressTracker:
             for member, progress in self.members.items()
             if not progress.is_learner
         }
-        return self.result(active) is VoteResult.WON
+        return self.vote_result(active) is VoteResult.WON
 
     def record_vote(self, member: int, granted: bool) -> None:
         """Record a member's vote; only its first one counts."""
@@ -70,4 +70,4 @@ class ProgressTracker:
             if member in votes and not progress.is_learner
         ]
         granted = sum(counted)
-        return granted, len(counted) - granted, self.result(votes)
+        return granted, len(counted) - granted, self.vote_result(votes)

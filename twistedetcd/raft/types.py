@@ -155,7 +155,7 @@ class MessageType(IntEnum):
     FORGET_LEADER = 23
 
 
-URGENT = frozenset(
+URGENT_MESSAGE_TYPES = frozenset(
     {
         MessageType.HEARTBEAT,
         MessageType.HEARTBEAT_RESP,

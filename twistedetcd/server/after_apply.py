@@ -25,7 +25,7 @@ class ClientOutput(Protocol):
 
 
 @dataclass(slots=True, kw_only=True)
-class AfterApply:
+class PostApplySteps:
     """
     The steps that follow a batch of entries. Clients come first, then housekeeping.
 

@@ -69,7 +69,7 @@ class AlarmController:
         self._propose = propose
         self._quota = quota
         self._write_buffer = pending
-        self._awaited_compact_revision = b""
+        self._compact_revision_at_disarm = b""
         """The compact revision when NOSPACE was last disarmed, as stored: the encoding preserves order."""
         self._auto_disarm = auto_disarm
         self._logged_alarms = {(alarm.alarm, alarm.memberID) for alarm in alarms.active()}
@@ -102,7 +102,7 @@ class AlarmController:
         # bring back the alarm that the operator has just disarmed.
         if (
             self._write_buffer.get_committed(META, FINISHED_COMPACT) or b""
-        ) >= self._awaited_compact_revision:
+        ) >= self._compact_revision_at_disarm:
             self.activate(NOSPACE, self._local_id)
 
     def activate(self, kind: int, member: int) -> None:
@@ -115,7 +115,7 @@ class AlarmController:
         if self._auto_disarm and self._quota.has_headroom and self._alarms.is_active(NOSPACE, self._local_id):
             self._propose_alarm_change(AlarmRequest.DEACTIVATE, NOSPACE, self._local_id)
 
-    def check_capable(self, action: int) -> Deferred[None]:
+    def check_members_support_alarms(self, action: int) -> Deferred[None]:
         """Check that the other members' software versions support raising and disarming alarms."""
         # The first release ignores alarms and keeps writing, which matters only when the first one is raised.
         is_first_alarm = action == AlarmRequest.ACTIVATE and not self._alarms.active()
@@ -127,7 +127,7 @@ class AlarmController:
             return
         self._retry_time_by_change[change] = inf
         request = AlarmRequest(action=action, alarm=kind, memberID=member)  # type: ignore[arg-type]
-        checked = self.check_capable(action)
+        checked = self.check_members_support_alarms(action)
         checked.addCallback(
             lambda _: self._propose(kinds.ALARM, request, _AlarmWaiter(self._retry_time_by_change, change))
         )
@@ -151,7 +151,7 @@ class AlarmController:
             )
         for kind, member in sorted(self._logged_alarms - active):
             if kind == NOSPACE:
-                self._awaited_compact_revision = self._write_buffer.get(META, SCHEDULED_COMPACT) or b""
+                self._compact_revision_at_disarm = self._write_buffer.get(META, SCHEDULED_COMPACT) or b""
             log_event(self._log.info, "alarm disarmed", alarm=alarm_name(kind), member_id=f"{member:x}")
         self._logged_alarms = active
 
@@ -167,10 +167,10 @@ class _AlarmWaiter:
 
     def __init__(self, retry_at: dict[_AlarmChange, float], change: _AlarmChange) -> None:
         self._retry_time_by_change = retry_at
-        self._change = change
+        self._alarm_change = change
 
     def reply(self, message: bytes) -> None:
-        self._retry_time_by_change.pop(self._change, None)
+        self._retry_time_by_change.pop(self._alarm_change, None)
 
     def fail(self, code: Code, message: str) -> None:
-        self._retry_time_by_change.pop(self._change, None)
+        self._retry_time_by_change.pop(self._alarm_change, None)

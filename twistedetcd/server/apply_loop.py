@@ -34,7 +34,7 @@ ENTRY_OVERHEAD_BYTES = 200  # an entry's memory besides its data
 _DELIVERY_FAILED_MESSAGE = "failed to deliver the response to an applied request"
 
 
-class _SlowEntry(NamedTuple):
+class _MultiTurnEntry(NamedTuple):
     """An entry that takes many reactor turns to apply."""
 
     entry: Entry
@@ -59,7 +59,7 @@ class ApplyLoop:
         backlog_bytes: The memory of the committed entries that wait to be applied.
         on_committed: Called with each batch of entries before it is applied or queued.
         on_raft_entry: Called with each entry that holds no request, even if the backend has applied it.
-        after_batch: Called after each batch of entries.
+        on_batch_applied: Called after each batch of entries.
         on_caught_up: Called with index and term after the backlog was applied.
     """
 
@@ -79,7 +79,7 @@ class ApplyLoop:
         self._proposals = proposals
         self.on_committed: list[Callable[[Sequence[Entry]], None]] = []
         self.on_raft_entry: list[Callable[[Entry], None]] = []
-        self.after_batch: Callable[[], None] = lambda: None
+        self.on_batch_applied: Callable[[], None] = lambda: None
         self.on_caught_up: list[Callable[[int, int], None]] = []
         self._on_failure = failed
         self._applier = applier
@@ -87,12 +87,12 @@ class ApplyLoop:
         self._backlog: deque[Entry] = deque()
         """Committed entries that wait for a slow entry or a snapshot installation."""
         self.backlog_bytes = 0
-        self._slow_entry: _SlowEntry | None = None
+        self._multi_turn_entry: _MultiTurnEntry | None = None
         self._is_paused = False
         """Whether the store is being replaced; until that is done, committed entries wait in the backlog."""
         self._stopped = False
         self.index, self.term = applied
-        self.apply_times = times
+        self.apply_latency = times
         self.revoking_lease_id: int | None = None
         """The lease whose keys the current multi-turn entry is deleting, if any."""
 
@@ -104,16 +104,16 @@ class ApplyLoop:
     @property
     def is_blocked(self) -> bool:
         """Whether applying is blocked by a partly applied entry or a snapshot installation."""
-        return self._slow_entry is not None or self._is_paused
+        return self._multi_turn_entry is not None or self._is_paused
 
     @property
     def is_backlog_full(self) -> bool:
         """Whether the backlog is too long to accept more proposals."""
         return len(self._backlog) >= BACKLOG_ENTRIES_MAX or self.backlog_bytes >= BACKLOG_BYTES_MAX
 
-    def hold(self) -> None:
+    def pause(self) -> None:
         """Pause applying until `resume`. No entry may be partly applied."""
-        assert self._slow_entry is None, "an entry is partly applied"
+        assert self._multi_turn_entry is None, "an entry is partly applied"
         self._is_paused = True
 
     def resume(self, index: int, term: int) -> None:
@@ -131,7 +131,7 @@ class ApplyLoop:
         """
         for committed in self.on_committed:
             committed(entries)
-        if self._slow_entry is None and not self._is_paused:
+        if self._multi_turn_entry is None and not self._is_paused:
             self._check_next_index(entries[0])
             self._apply_entries(iter(entries))
         else:
@@ -150,7 +150,7 @@ class ApplyLoop:
     def _apply_entries(self, entries: Iterator[Entry]) -> None:
         take = self._proposals.take
         applier = self._applier
-        times = self.apply_times
+        times = self.apply_latency
         since, kind, count = times.now(), "", 0  # the current run of entries of one kind
         slow_threshold, slow_requests = (
             self._slow_request_log.slow_deadline_cutoff(since),
@@ -194,7 +194,9 @@ class ApplyLoop:
                     self._add_to_backlog(list(entries))
                     if request.kind == kinds.LEASE_REVOKE:
                         self.revoking_lease_id = request.message.ID
-                    self._start_slow_entry(_SlowEntry(entry, kind, times.now(), waiter, deadline), response)
+                    self._start_multi_turn_entry(
+                        _MultiTurnEntry(entry, kind, times.now(), waiter, deadline), response
+                    )
                     break
                 count += 1
                 # Before the reply, since that may have the batch sealed.
@@ -208,7 +210,7 @@ class ApplyLoop:
             times.add(kind, since, count)
         if slow_requests:
             self._slow_request_log.report(times.now(), slow_requests)
-        self.after_batch()
+        self.on_batch_applied()
 
     def _reject_entry(self, entry: Entry, waiter: Waiter | None, error: EtcdError) -> None:
         """Advance past a rejected entry, which changes nothing on any member."""
@@ -225,36 +227,36 @@ class ApplyLoop:
         except Exception:
             self._log.failure(_DELIVERY_FAILED_MESSAGE)
 
-    def expire(self, now: float, error: EtcdError) -> None:
+    def time_out_current_request(self, now: float, error: EtcdError) -> None:
         """Time out the request of a partly applied entry if its deadline has passed. Applying continues."""
-        if self._slow_entry is not None:
-            waiter = self._slow_entry.waiter
-            if waiter is not None and self._slow_entry.deadline <= now:
-                self._slow_entry = self._slow_entry._replace(waiter=None)
+        if self._multi_turn_entry is not None:
+            waiter = self._multi_turn_entry.waiter
+            if waiter is not None and self._multi_turn_entry.deadline <= now:
+                self._multi_turn_entry = self._multi_turn_entry._replace(waiter=None)
                 waiter.fail(error.code, error.message)
 
-    def _start_slow_entry(self, slow: _SlowEntry, work: Work[bytes]) -> None:
-        self._slow_entry = slow
-        self._scheduler.run(work).addCallbacks(self._slow_entry_applied, self._slow_entry_failed).addErrback(
-            self._on_failure
-        )
+    def _start_multi_turn_entry(self, slow: _MultiTurnEntry, work: Work[bytes]) -> None:
+        self._multi_turn_entry = slow
+        self._scheduler.run(work).addCallbacks(
+            self._multi_turn_entry_applied, self._multi_turn_entry_failed
+        ).addErrback(self._on_failure)
 
-    def _slow_entry_applied(self, response: bytes) -> None:
-        assert self._slow_entry is not None
-        slow = self._slow_entry
+    def _multi_turn_entry_applied(self, response: bytes) -> None:
+        assert self._multi_turn_entry is not None
+        slow = self._multi_turn_entry
         request = _decode_request(slow.entry).message
-        self.apply_times.add(slow.kind, slow.started_at, 1, request=request)
-        self._slow_request_log.report(self.apply_times.now(), [(slow.deadline, request, slow.waiter)])
+        self.apply_latency.add(slow.kind, slow.started_at, 1, request=request)
+        self._slow_request_log.report(self.apply_latency.now(), [(slow.deadline, request, slow.waiter)])
         self.index, self.term = slow.entry.index, slow.entry.term
         if slow.waiter is not None:
             self._notify_waiter(slow.waiter.reply, response)
         self._apply_backlog()
 
-    def _slow_entry_failed(self, failure: Failure) -> None:
-        assert self._slow_entry is not None
-        slow, error = self._slow_entry, failure.value
+    def _multi_turn_entry_failed(self, failure: Failure) -> None:
+        assert self._multi_turn_entry is not None
+        slow, error = self._multi_turn_entry, failure.value
         if not self._stopped and isinstance(error, EtcdError):
-            self.apply_times.add(slow.kind, slow.started_at, 0, 1, _decode_request(slow.entry).message)
+            self.apply_latency.add(slow.kind, slow.started_at, 0, 1, _decode_request(slow.entry).message)
             self._reject_entry(slow.entry, slow.waiter, error)
             self._apply_backlog()
             return
@@ -264,7 +266,7 @@ class ApplyLoop:
             self._on_failure(failure)
 
     def _apply_backlog(self) -> None:
-        self._slow_entry = None
+        self._multi_turn_entry = None
         self.revoking_lease_id = None
         backlog, self._backlog, self.backlog_bytes = self._backlog, deque(), 0
         if backlog:

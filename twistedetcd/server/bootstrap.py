@@ -155,7 +155,7 @@ def check_wal_covers_backend(marker: ConsistentIndex, base: int, entries: Sequen
         )
 
 
-def is_member(member_id: int, base: Snapshot, entries: Sequence[Entry], index: int) -> bool:
+def is_member_at_index(member_id: int, base: Snapshot, entries: Sequence[Entry], index: int) -> bool:
     """
     Return whether member ID ``member_id`` is in the cluster at raft ``index``, according to the WAL.
 
@@ -170,7 +170,7 @@ def is_member(member_id: int, base: Snapshot, entries: Sequence[Entry], index: i
     return is_present
 
 
-def check_identity(cluster: Cluster, member_id: int) -> None:
+def check_backend_lists_member(cluster: Cluster, member_id: int) -> None:
     """
     Check that the backend's membership includes the member that owns the WAL.
 

@@ -22,7 +22,7 @@ from twistedetcd.cluster.alarms import CORRUPT
 from twistedetcd.errors import BadAnswerError, EtcdError, MemberError
 from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.pb.rpc_pb2 import HashKVResponse
-from twistedetcd.server.consensus.intake import Intake
+from twistedetcd.server.consensus.intake import RequestIntake
 from twistedetcd.server.coordination.peers import Peers, decode_uint64
 from twistedetcd.server.scheduler import StoreHasher
 from twistedetcd.util.log_events import log_event
@@ -32,7 +32,7 @@ HASH_KV_RPC = "hash-kv"
 """The peer RPC that takes a revision in eight bytes and returns a ``HashKVResponse``, as in release 0.2.0."""
 ETCD_HASH_KV_RPC = "etcd-hash-kv"
 """The same RPC with the hash that etcd computes, for etcd's requests."""
-UNKNOWN_MEMBER = 0
+UNKNOWN_MEMBER_ID = 0
 """The member id in an alarm when the corrupt member cannot be identified."""
 
 
@@ -45,7 +45,7 @@ class CorruptionChecker:
         self,
         clock: IReactorTime,
         hashes: StoreHasher,
-        intake: Intake,
+        intake: RequestIntake,
         peers: Peers,
         others: Callable[[], Iterable[int]],
         alarm: Callable[[int, int], None],
@@ -54,7 +54,7 @@ class CorruptionChecker:
         self._clock = clock
         self._local_id = peers.member_id
         self._hash_store = hashes.hash
-        self._wait_until_caught_up = intake.caught_up
+        self._wait_until_caught_up = intake.wait_for_read_index
         self._peers = peers
         self._peer_ids = others
         self._raise_alarm = alarm
@@ -169,7 +169,7 @@ def mismatched_members(hashes: Mapping[int, int], members: int) -> list[int]:
         return []
     (majority_hash, count), *_ = Counter(hashes.values()).most_common(1)
     if 2 * count <= members:
-        return [UNKNOWN_MEMBER]
+        return [UNKNOWN_MEMBER_ID]
     return sorted(member for member, found in hashes.items() if found != majority_hash)
 
 

@@ -10,14 +10,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from twistedetcd.cluster.member import Member
-from twistedetcd.cluster.roster import Roster
+from twistedetcd.cluster.roster import MemberRegistry
 from twistedetcd.errors import MemberError
 from twistedetcd.raft.changebytes import decode_change, encode_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, HardState
 
 
 def force_new_cluster(
-    local_member: Member, roster: Roster, applied: int, state: HardState, entries: Sequence[Entry]
+    local_member: Member, roster: MemberRegistry, applied: int, state: HardState, entries: Sequence[Entry]
 ) -> tuple[HardState, list[Entry]]:
     """
     Return the hard state and entries that make ``local_member`` the only member.
@@ -61,7 +61,7 @@ def force_new_cluster(
     return HardState(term, 0, forced[-1].index), forced
 
 
-def _sole_member_conf_changes(local_member: Member, members: Roster) -> list[ConfChange]:
+def _sole_member_conf_changes(local_member: Member, members: MemberRegistry) -> list[ConfChange]:
     """Return changes that make this member a voter (one must always exist), then remove the others."""
     changes = []
     known = members.member(local_member.id)

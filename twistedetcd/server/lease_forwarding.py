@@ -36,11 +36,11 @@ RENEW_RPC = "lease-renew"
 """The peer RPC that takes a lease ID, renews the lease and returns its TTL (0 if gone); eight bytes each."""
 RENEW_BATCH_RPC = "lease-renew-batch"
 """`RENEW_RPC` for many leases. Neither etcd nor releases up to 0.2.0 support it."""
-RENEW_SINGLY_TTL = -1
+RENEW_INDIVIDUALLY_SENTINEL = -1
 """The TTL in a `RENEW_BATCH_RPC` response for a lease that would delay others, and so needs `RENEW_RPC`."""
 
-BATCH_LEASES_MAX = 1000
-BATCH_RPCS_MAX = 4  # in flight
+LEASES_PER_BATCH_MAX = 1000
+BATCH_RPCS_IN_FLIGHT_MAX = 4  # in flight
 SINGLE_RENEW_RPCS_MAX = 64  # in flight; an etcd leader needs a connection for each
 
 _TRANSIENT_ERRORS = {
@@ -121,8 +121,8 @@ class RenewalForwarder:
         self._raft = raft
         self._leases = leases
         self._timeout_seconds = timeout_seconds
-        self._batch_queue = _RPCQueue(RENEW_BATCH_RPC, BATCH_LEASES_MAX, BATCH_RPCS_MAX)
-        self._single_queue = _RPCQueue(RENEW_RPC, 1, SINGLE_RENEW_RPCS_MAX)
+        self._batch_queue = _RPCQueue(RENEW_BATCH_RPC, LEASES_PER_BATCH_MAX, BATCH_RPCS_IN_FLIGHT_MAX)
+        self._single_renewal_queue = _RPCQueue(RENEW_RPC, 1, SINGLE_RENEW_RPCS_MAX)
         self._term_without_batch_support = 0
         """The last term whose leader did not support batches."""
         self._leader_responded_at = -inf
@@ -135,26 +135,26 @@ class RenewalForwarder:
         self._enqueue_renewals(self._batch_queue, lease_id, waiters)
         self._send_queued_renewals()
 
-    def abandon(self, lease_id: int, renewal: Renewal) -> None:
+    def abandon_renewal(self, lease_id: int, renewal: Renewal) -> None:
         """
         Forget a renewal whose client has gone.
 
         An existing lease keeps its place, or a client that retries impatiently would never reach the front.
         """
-        for rpc_queue in (self._batch_queue, self._single_queue):
+        for rpc_queue in (self._batch_queue, self._single_renewal_queue):
             waiters = rpc_queue.queued.get(lease_id)
             if waiters is not None:
                 waiters.renewals.pop(renewal, None)
                 if not waiters.renewals and lease_id not in self._leases:
                     del rpc_queue.queued[lease_id]
 
-    def sweep(self, now: float) -> None:
+    def expire_overdue_requests(self, now: float) -> None:
         """Retry after failures, and time out the queued renewals if no leader has responded for too long."""
         if now - self._leader_responded_at >= self._timeout_seconds:
             self._fail_overdue_renewals(
                 now, NoLeaderError() if self._raft.lead == NO_MEMBER else TimeoutError()
             )
-        self._batch_queue.is_backing_off = self._single_queue.is_backing_off = False
+        self._batch_queue.is_backing_off = self._single_renewal_queue.is_backing_off = False
         self._send_queued_renewals()
 
     def stop(self, error: EtcdError) -> None:
@@ -165,7 +165,7 @@ class RenewalForwarder:
     def _fail_overdue_renewals(self, until: float, error: EtcdError) -> None:
         overdue = [
             rpc_queue.queued.pop(lease_id)
-            for rpc_queue in (self._batch_queue, self._single_queue)
+            for rpc_queue in (self._batch_queue, self._single_renewal_queue)
             for lease_id in [key for key, waiters in rpc_queue.queued.items() if waiters.deadline <= until]
         ]
         for waiters in overdue:
@@ -176,7 +176,7 @@ class RenewalForwarder:
             waiters.fail(self._stop_error)
             return
         if self._term_without_batch_support == self._raft.term:
-            rpc_queue = self._single_queue
+            rpc_queue = self._single_renewal_queue
         queued = rpc_queue.queued.setdefault(lease_id, waiters)
         if queued is not waiters:
             # A lease that has no waiter left only keeps its place.
@@ -188,7 +188,7 @@ class RenewalForwarder:
             return  # reentered by an RPC that completed synchronously
         self._is_sending = True
         try:
-            for rpc_queue in (self._batch_queue, self._single_queue):
+            for rpc_queue in (self._batch_queue, self._single_renewal_queue):
                 while rpc_queue.queued and rpc_queue.in_flight < rpc_queue.in_flight_max:
                     if rpc_queue.is_backing_off or self._raft.lead == NO_MEMBER:
                         break
@@ -212,8 +212,8 @@ class RenewalForwarder:
     ) -> None:
         self._leader_responded_at = self._now()
         for (lease_id, waiters), ttl in zip(sent.items(), ttls, strict=True):
-            if ttl == RENEW_SINGLY_TTL:
-                self._enqueue_renewals(self._single_queue, lease_id, waiters)
+            if ttl == RENEW_INDIVIDUALLY_SENTINEL:
+                self._enqueue_renewals(self._single_renewal_queue, lease_id, waiters)
             else:
                 for renewal in waiters.renewals:
                     renewal.renewed(ttl)
@@ -252,6 +252,6 @@ class RenewalForwarder:
 
 def _decode_ttls(response: bytes, kind: str, count: int) -> Sequence[int]:
     ttls = decode_int64s(response)
-    if len(ttls) != count or min(ttls) < (RENEW_SINGLY_TTL if kind == RENEW_BATCH_RPC else 0):
+    if len(ttls) != count or min(ttls) < (RENEW_INDIVIDUALLY_SENTINEL if kind == RENEW_BATCH_RPC else 0):
         raise BadAnswerError
     return ttls

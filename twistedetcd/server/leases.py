@@ -37,15 +37,15 @@ from twistedetcd.pb.rpc_pb2 import LeaseCheckpoint, LeaseCheckpointRequest, Leas
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import Role
 from twistedetcd.server.apply_loop import ApplyLoop
-from twistedetcd.server.consensus.intake import Intake
+from twistedetcd.server.consensus.intake import RequestIntake
 from twistedetcd.server.consensus.readindex import run_when_confirmed
 from twistedetcd.server.coordination.clustering import Clustering
 from twistedetcd.server.coordination.peers import decode_uint64
 from twistedetcd.server.lease_changes import UnappliedLeaseChanges
 from twistedetcd.server.lease_forwarding import (
     RENEW_BATCH_RPC,
+    RENEW_INDIVIDUALLY_SENTINEL,
     RENEW_RPC,
-    RENEW_SINGLY_TTL,
     Renewal,
     RenewalForwarder,
     decode_int64s,
@@ -56,7 +56,7 @@ from twistedetcd.server.wait import Waiter
 from twistedetcd.util.work import begin
 
 EXPIRY_POLL_SECONDS = 0.5  # interval between checks for expired leases
-EXPIRED_PER_POLL_MAX = 500  # expired leases per check, so at most 1000 per second
+EXPIRED_LEASES_PER_POLL_MAX = 500  # expired leases per check, so at most 1000 per second
 REVOKES_IN_FLIGHT_MAX = 16  # revokes in flight; each may delete a thousand keys in one turn
 CHECKPOINTS_PER_ENTRY_MAX = 1000  # leases in one entry
 CHECKPOINT_ENTRIES_MAX = 5  # per check
@@ -67,12 +67,12 @@ class LeaseDependencies(NamedTuple):
     """The components of the member that `Leases` works with."""
 
     raft: RawNode
-    intake: Intake
+    intake: RequestIntake
     apply_loop: ApplyLoop
     clustering: Clustering
     scheduler: Scheduler
     """Runs work that takes many reactor turns."""
-    failed: Callable[[Failure], None]
+    on_fatal_error: Callable[[Failure], None]
     """Stops the member."""
 
 
@@ -106,13 +106,13 @@ class Leases:
         peers.rpc_handlers[RENEW_RPC] = self.handle_renewal
         peers.rpc_handlers[RENEW_BATCH_RPC] = self._handle_renewal_batch
         self._forwarder = RenewalForwarder(clock.seconds, peers, member.raft, lessor, retry_seconds)
-        self.abandon = self._forwarder.abandon
+        self.abandon_renewal = self._forwarder.abandon_renewal
         self._unapplied_changes = UnappliedLeaseChanges(member.raft, member.apply_loop)
         self._ttl_extension_seconds = extend_seconds
         self._retry_seconds = retry_seconds
         self._expiry_timer: IDelayedCall | None = None
         self._expired_queue: deque[int] = deque()
-        """Expired leases whose revoke is not yet proposed; at most `EXPIRED_PER_POLL_MAX`."""
+        """Expired leases whose revoke is not yet proposed; at most `EXPIRED_LEASES_PER_POLL_MAX`."""
         self._revokes_in_flight = 0
         self.expired_count = 0
         self._confirming_leadership = False
@@ -162,7 +162,7 @@ class Leases:
 
     def _lessor_promotion_failed(self, failure: Failure) -> None:
         if not failure.check(StoppedError):
-            self._dependencies.failed(failure)
+            self._dependencies.on_fatal_error(failure)
 
     def after_apply(self) -> None:
         """Start the TTL of new leases, and resume requests that waited for entries to be applied."""
@@ -177,9 +177,9 @@ class Leases:
         while self._requests_awaiting_apply and not self._dependencies.apply_loop.is_blocked:
             self._requests_awaiting_apply.popleft()[1]()
 
-    def sweep(self, now: float) -> None:
+    def expire_overdue_requests(self, now: float) -> None:
         """Time out the requests that have waited too long for the apply loop or the leader."""
-        self._forwarder.sweep(now)
+        self._forwarder.expire_overdue_requests(now)
         while self._requests_awaiting_apply and self._requests_awaiting_apply[0][0] <= now:
             self._requests_awaiting_apply.popleft()[2](AppliedTooSlowlyError())
 
@@ -277,7 +277,7 @@ class Leases:
             None if lease_id in self._unapplied_changes else self.lessor.renew(lease_id, now)
             for lease_id in lease_ids
         ]
-        return encode_int64s([RENEW_SINGLY_TTL if ttl is None else ttl for ttl in ttls])
+        return encode_int64s([RENEW_INDIVIDUALLY_SENTINEL if ttl is None else ttl for ttl in ttls])
 
     def _renew_as_confirmed_leader(self, lease_id: int, renewal: Renewal) -> None:
         """
@@ -341,7 +341,7 @@ class Leases:
         seconds = EXPIRY_POLL_SECONDS
         now = self._now()
         if not self._expired_queue:
-            due, complete = self.lessor.due(now, EXPIRED_PER_POLL_MAX, self._retry_seconds)
+            due, complete = self.lessor.due(now, EXPIRED_LEASES_PER_POLL_MAX, self._retry_seconds)
             self._expired_queue.extend(due)
             seconds = EXPIRY_POLL_SECONDS if complete else 0.0
         self._expiry_timer = self._clock.callLater(seconds, self._poll_expired_leases)

@@ -21,17 +21,17 @@ from twistedetcd.mvcc.watch import Watches
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.raft.changebytes import decode_change
 from twistedetcd.raft.types import ConfChange, Entry, Snapshot
-from twistedetcd.server.after_apply import AfterApply, ClientOutput
+from twistedetcd.server.after_apply import ClientOutput, PostApplySteps
 from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.apply_loop import ApplyLoop
-from twistedetcd.server.consensus.intake import Intake
+from twistedetcd.server.consensus.intake import RequestIntake
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
 from twistedetcd.server.corruption import CorruptionChecker
 from twistedetcd.server.failure_signal import FailureSignal
 from twistedetcd.server.leases import Leases
 from twistedetcd.server.readiness import Readiness
-from twistedetcd.server.refusals import Refusals
+from twistedetcd.server.refusals import OverloadRejections
 from twistedetcd.server.request_latency import SlowRequestLog
 from twistedetcd.server.revision_times import RevisionSampler
 from twistedetcd.server.scheduler import CompactionQueue, Scheduler, StoreHasher
@@ -47,7 +47,7 @@ from twistedetcd.server.watching import WatchDriver
 DEADLINE_SWEEP_SECONDS = 0.1
 """Interval at which the deadlines of requests in flight are checked."""
 
-T = TypeVar("T")
+_ReadResult = TypeVar("_ReadResult")
 
 
 class MemberState(NamedTuple):
@@ -74,19 +74,19 @@ class StorageComponents(NamedTuple):
     """Defragments the backend; `None` if the host cannot replace the backend's files."""
     quota: Quota
     compactions: CompactionQueue
-    hashes: StoreHasher
-    slow_reads: Scheduler
+    store_hasher: StoreHasher
+    slow_read_scheduler: Scheduler
 
 
 class ConsensusComponents(NamedTuple):
     """The components that take a request through raft to the state machine."""
 
-    intake: Intake
+    intake: RequestIntake
     node: RaftNode
     apply_loop: ApplyLoop
     snapshots: RaftSnapshotManager
     clustering: Clustering
-    slow_log: SlowRequestLog
+    slow_request_log: SlowRequestLog
     output: ClientOutput
 
 
@@ -105,16 +105,16 @@ class BackgroundControllers(NamedTuple):
 
     leases: Leases
     alarm_controller: AlarmController
-    corruption: CorruptionChecker
-    stalls: StallMonitor
-    refusals: Refusals
+    corruption_checker: CorruptionChecker
+    stall_monitor: StallMonitor
+    overload_rejections: OverloadRejections
     streams: StreamRegistry
     watch_driver: WatchDriver
     revision_sampler: RevisionSampler
     periodic_tasks: Sequence[PeriodicTask]
     failure_signal: FailureSignal
     """Reports the fatal errors of all components."""
-    failed: Callable[[Failure], None]
+    on_fatal_error: Callable[[Failure], None]
     """Called once if the member stops by itself after it began to serve clients."""
 
 
@@ -146,27 +146,33 @@ class EtcdServer:
         self.cluster, self.auth, self.alarms = state.cluster, state.auth, state.alarms
         self.committer, self.snapshot_transfer = storage.committer, storage.snapshot_transfer
         self.defragmentation, self.quota = storage.defragmentation, storage.quota
-        self.compactions, self.hashes = storage.compactions, storage.hashes
-        self._slow_read_scheduler = storage.slow_reads
+        self.compactions, self.store_hasher = storage.compactions, storage.store_hasher
+        self._slow_read_scheduler = storage.slow_read_scheduler
         self.intake, self.node, self.apply_loop = consensus.intake, consensus.node, consensus.apply_loop
         self.snapshots, self.clustering = consensus.snapshots, consensus.clustering
-        self.slow_log = consensus.slow_log
+        self.slow_request_log = consensus.slow_request_log
         self.leases, self.alarm_controller = controllers.leases, controllers.alarm_controller
-        self.corruption, self.streams = controllers.corruption, controllers.streams
-        self.stalls, self.refusals = controllers.stalls, controllers.refusals
+        self.corruption_checker, self.streams = controllers.corruption_checker, controllers.streams
+        self.stall_monitor, self.overload_rejections = (
+            controllers.stall_monitor,
+            controllers.overload_rejections,
+        )
         self.revision_times = controllers.revision_sampler.revision_times
         self._controllers = controllers
         # Bound methods instead of wrappers, because every request passes through one of them.
         self.propose, self.read = self.intake.propose, self.intake.read
-        self.caught_up, self.new_id = self.intake.caught_up, self.intake.new_id
-        self.hash = self.hashes.hash
+        self.wait_for_read_index, self.new_request_id = (
+            self.intake.wait_for_read_index,
+            self.intake.new_request_id,
+        )
+        self.hash = self.store_hasher.hash
         self.call_leader = self.clustering.peers.call_leader
         self._deadline_sweep_timer: IDelayedCall | None = None
         self._readiness = Readiness(clock, self._not_ready_reason)
         self.node.on_leader_change.append(lambda lead: self._readiness.check())
-        self.node.on_become_leader.append(self.corruption.start_as_leader)
-        self.node.on_become_follower += [self.leases.become_follower, self.corruption.stop]
-        self.after_apply = AfterApply(
+        self.node.on_become_leader.append(self.corruption_checker.start_as_leader)
+        self.node.on_become_follower += [self.leases.become_follower, self.corruption_checker.stop]
+        self.after_apply = PostApplySteps(
             output=consensus.output,
             watches=self.watches,
             readiness=self._readiness,
@@ -175,12 +181,12 @@ class EtcdServer:
             leases=self.leases,
             snapshots=self.snapshots,
         )
-        self.apply_loop.after_batch = self.after_apply.publish_changes
+        self.apply_loop.on_batch_applied = self.after_apply.publish_changes
         self.node.after_apply = self.after_apply.run_maintenance
         self.apply_loop.on_raft_entry.append(self._apply_raft_entry)
         self.apply_loop.on_caught_up.append(self.node.applied_to)
         self.committer.on_committed.append(self._on_backend_commit)
-        self.snapshot_transfer.on_loaded.append(self.replace_store)
+        self.snapshot_transfer.on_snapshot_loaded.append(self.replace_store)
         controllers.failure_signal.listeners.append(self.failed)
 
     def start(self) -> Deferred[None]:
@@ -241,7 +247,7 @@ class EtcdServer:
         committed = self.committer.stop()
         for other in stopping:
             committed.addBoth(lambda result, other: other.addCallback(lambda _: result), other)
-        if not self._readiness.is_settled:
+        if not self._readiness.is_ready_or_failed:
             self._readiness.fail(Failure(StoppedError()))
         return committed
 
@@ -255,13 +261,13 @@ class EtcdServer:
             self._deadline_sweep_timer = None
         for task in self._controllers.periodic_tasks:
             task.stop()
-        self.streams.end_all(error)
+        self.streams.close_all(error)
         self._controllers.watch_driver.stop()
         self._slow_read_scheduler.stop()
         self.apply_loop.stop()
         self.compactions.stop()
-        self.clustering.halt()
-        self.corruption.stop()
+        self.clustering.cancel_pending_operations()
+        self.corruption_checker.stop()
         if self.defragmentation is not None:
             self.defragmentation.stop()
         self.leases.stop(error)
@@ -274,8 +280,8 @@ class EtcdServer:
         self.intake.close(StoppedError())  # first, because the committer's callbacks may call this again
         self.committer.abort(failure)
         self._halt_components()
-        if self._readiness.is_settled:
-            self._controllers.failed(failure)
+        if self._readiness.is_ready_or_failed:
+            self._controllers.on_fatal_error(failure)
         else:
             self._readiness.fail(failure)
 
@@ -301,12 +307,12 @@ class EtcdServer:
 
     def continue_long_read(
         self,
-        work: Work[T],
+        work: Work[_ReadResult],
         requests: Iterable[Message] = (),
         call: object = None,
-        restart: Callable[[], Work[T]] | None = None,
+        restart: Callable[[], Work[_ReadResult]] | None = None,
         is_inspection: bool = False,
-    ) -> Deferred[T]:
+    ) -> Deferred[_ReadResult]:
         """
         Continue a read that takes more than one reactor turn.
 
@@ -323,8 +329,8 @@ class EtcdServer:
         """
         since = self.clock.seconds()
 
-        def finished(result: T | Failure) -> T | Failure:
-            self.apply_loop.apply_times.record_read(since, requests, call)
+        def finished(result: _ReadResult | Failure) -> _ReadResult | Failure:
+            self.apply_loop.apply_latency.record_read(since, requests, call)
             return result
 
         connection = getattr(call, "connection", None)
@@ -375,11 +381,11 @@ class EtcdServer:
     def _sweep_deadlines(self) -> None:
         self._deadline_sweep_timer = self.clock.callLater(DEADLINE_SWEEP_SECONDS, self._sweep_deadlines)
         now = self.clock.seconds()
-        self.leases.sweep(now)
-        self.intake.expire(now, self.clustering.error_for_missed_deadline, self.slow_log)
-        self.clustering.expire(now)
-        self.apply_loop.expire(now, TimeoutError())
-        if self._readiness.is_settled:
+        self.leases.expire_overdue_requests(now)
+        self.intake.expire(now, self.clustering.error_for_missed_deadline, self.slow_request_log)
+        self.clustering.expire_membership_changes(now)
+        self.apply_loop.time_out_current_request(now, TimeoutError())
+        if self._readiness.is_ready_or_failed:
             self.alarm_controller.auto_disarm_nospace()
 
     def _apply_raft_entry(self, entry: Entry) -> None:

@@ -9,7 +9,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-FIRST_WARNING_SECONDS = 10.0
+NOT_READY_WARNING_DELAY_SECONDS = 10.0
 """Delay before the first warning. It doubles, because receiving a large snapshot can take minutes."""
 
 
@@ -21,7 +21,7 @@ class Readiness:
         not_ready_reason: Returns why the member is not ready, or an empty string.
 
     Attributes:
-        is_settled: Whether startup has succeeded or failed.
+        is_ready_or_failed: Whether startup has succeeded or failed.
     """
 
     _log = Logger()
@@ -29,20 +29,20 @@ class Readiness:
     def __init__(self, clock: IReactorTime, not_ready_reason: Callable[[], str]) -> None:
         self._clock = clock
         self._not_ready_reason = not_ready_reason
-        self._warning_delay_seconds = FIRST_WARNING_SECONDS
+        self._warning_delay_seconds = NOT_READY_WARNING_DELAY_SECONDS
         self._warning_timer: IDelayedCall | None = None
         self._ready_deferred: Deferred[None] = Deferred()
-        self.is_settled = False
+        self.is_ready_or_failed = False
 
     def wait(self) -> Deferred[None]:
         """Return a Deferred that fires once clients can be served, and log warnings until then."""
-        if not self.is_settled:
+        if not self.is_ready_or_failed:
             self._warning_timer = self._clock.callLater(self._warning_delay_seconds, self._warn_not_ready)
         return self._ready_deferred
 
     def check(self) -> None:
         """Fire the Deferred from `wait` if the member has become ready."""
-        if not self.is_settled and not self._not_ready_reason():
+        if not self.is_ready_or_failed and not self._not_ready_reason():
             self._stop_waiting()
             self._ready_deferred.callback(None)
 
@@ -52,7 +52,7 @@ class Readiness:
         self._ready_deferred.errback(failure)
 
     def _stop_waiting(self) -> None:
-        self.is_settled = True
+        self.is_ready_or_failed = True
         if self._warning_timer is not None:
             self._warning_timer.cancel()
             self._warning_timer = None

@@ -14,7 +14,7 @@ LOG_INTERVAL_SECONDS = 10.0
 """Minimum interval between the warnings about one limit."""
 
 
-class Refusals:
+class OverloadRejections:
     """
     The requests that were refused with ``too many requests``, whose text cannot name the limit.
 

@@ -29,16 +29,16 @@ class ApplyLatency:
 
     Attributes:
         histograms: Histograms in seconds, by request kind and success.
-        slow_count: Number of entries and reads that were logged for exceeding ``slow_seconds``.
+        slow_request_count: Number of entries and reads logged for exceeding ``slow_threshold_seconds``.
     """
 
     _log = Logger()
 
-    def __init__(self, now: Callable[[], float], slow_seconds: float = SLOW_APPLY_SECONDS) -> None:
+    def __init__(self, now: Callable[[], float], slow_threshold_seconds: float = SLOW_APPLY_SECONDS) -> None:
         self.now = now
         self.histograms: dict[tuple[str, bool], Histogram] = {}
-        self.slow_count = 0
-        self.slow_seconds = slow_seconds
+        self.slow_request_count = 0
+        self.slow_threshold_seconds = slow_threshold_seconds
 
     def add(
         self, kind: str, since: float, succeeded: int, refused: int = 0, request: ClientRequest | None = None
@@ -55,8 +55,8 @@ class ApplyLatency:
                 self._histogram_for_kind(kind, True).add(share, succeeded)
             if refused:
                 self._histogram_for_kind(kind, False).add(share, refused)
-            if share > self.slow_seconds:
-                self.slow_count += succeeded + refused
+            if share > self.slow_threshold_seconds:
+                self.slow_request_count += succeeded + refused
                 self._log_slow_request(kind, share, () if request is None else messages(request))
         except Exception:  # metrics and logging must not stop the apply loop
             self._log.failure("failed to record apply latency")
@@ -66,8 +66,8 @@ class ApplyLatency:
         """Count and log a multi-turn read that began at ``since``, if it was slow."""
         took = self.now() - since
         try:
-            if took > self.slow_seconds:
-                self.slow_count += 1
+            if took > self.slow_threshold_seconds:
+                self.slow_request_count += 1
                 self._log_slow_request("read-only", took, requests, call)
         except Exception:  # metrics and logging must not stop the apply loop
             self._log.failure("failed to log a slow read")
@@ -79,7 +79,7 @@ class ApplyLatency:
             self._log.warn,
             "apply request took too long",
             took=seconds(took),
-            expected_duration=seconds(self.slow_seconds),
+            expected_duration=seconds(self.slow_threshold_seconds),
             prefix=kind,
             request=short_request_summary(requests),
             **{"remote": remote} if (remote := client_address(call)) else {},

@@ -24,12 +24,12 @@ from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.peers import Peers, decode_uint64
 
 SAMPLE_INTERVAL_SECONDS = 0.5
-RESPONSE_SECONDS_MAX = 1.0
+SAMPLE_RPC_SECONDS_MAX = 1.0
 SAMPLE_GAP_MS_MAX = 2000
 """Revisions that appear between samples further apart than this have no time."""
-ENTRIES_MAX = 131_072
+INDEXED_REVISIONS_MAX = 131_072
 """Maximum revisions in the time index: 18 hours of continuous writes. Idle periods take no space."""
-JOURNAL_RECORD = Struct(">4q")
+JOURNAL_RECORD_STRUCT = Struct(">4q")
 """The on-disk record: two consecutive (revision, time) samples, so losing one gives no wrong time."""
 REVISION_RPC = "revision"
 """The peer RPC that returns the leader's revision in eight bytes.  Older releases reject it."""
@@ -63,7 +63,7 @@ class RevisionTimes:
         self._is_save_failing = False
         self._revisions, self._first_seen_ms, self._last_seen_ms = array("q"), array("q"), array("q")
         try:
-            for earlier, earlier_ms, later, later_ms in map(JOURNAL_RECORD.unpack, saved):
+            for earlier, earlier_ms, later, later_ms in map(JOURNAL_RECORD_STRUCT.unpack, saved):
                 self._add_sample(earlier, earlier_ms)
                 self._add_sample(later, later_ms)
         except OSError as error:
@@ -74,7 +74,7 @@ class RevisionTimes:
         return int(self._wall_clock() * 10) * 100
 
     @property
-    def oldest_ms(self) -> int:
+    def oldest_sample_time_ms(self) -> int:
         """The time of the oldest sample."""
         return self._first_seen_ms[0] if self._first_seen_ms else 0
 
@@ -83,7 +83,7 @@ class RevisionTimes:
         sample = revision, self.now_ms()
         previous = (self._revisions[-1], self._last_seen_ms[-1]) if self._revisions else sample
         if self._add_sample(*sample):
-            self._append_to_journal(JOURNAL_RECORD.pack(*previous, *sample)).addCallbacks(
+            self._append_to_journal(JOURNAL_RECORD_STRUCT.pack(*previous, *sample)).addCallbacks(
                 self._on_saved, self._save_failed
             )
 
@@ -114,8 +114,8 @@ class RevisionTimes:
             if revision == revisions[-1]:
                 last[-1] = ms
                 return False
-        if len(revisions) >= ENTRIES_MAX:
-            self._delete_samples(slice(ENTRIES_MAX // 64))
+        if len(revisions) >= INDEXED_REVISIONS_MAX:
+            self._delete_samples(slice(INDEXED_REVISIONS_MAX // 64))
         revisions.append(revision)
         first.append(ms)
         last.append(ms)
@@ -127,7 +127,7 @@ class RevisionTimes:
     def _has_recent_sample(self) -> bool:
         return bool(self._last_seen_ms) and 0 <= self.now_ms() - self._last_seen_ms[-1] <= SAMPLE_GAP_MS_MAX
 
-    def _has_no_gap_before(self, position: int) -> bool:
+    def _has_no_sample_gap_before(self, position: int) -> bool:
         """
         Return whether revisions were sampled without a gap just before the sample at position ``position``.
 
@@ -143,7 +143,7 @@ class RevisionTimes:
     def write_time_ms(self, revision: int) -> int:
         """Return when a revision was written."""
         position = bisect_left(self._revisions, revision)
-        if revision > self.local_revision() or not self._has_no_gap_before(position):
+        if revision > self.local_revision() or not self._has_no_sample_gap_before(position):
             return 0
         return self._first_seen_ms[position] if position < len(self._first_seen_ms) else self.now_ms()
 
@@ -154,7 +154,8 @@ class RevisionTimes:
         position = bisect_right(self._first_seen_ms, ms)
         return (
             self._revisions[position - 1]
-            if position and (ms <= self._last_seen_ms[position - 1] or self._has_no_gap_before(position))
+            if position
+            and (ms <= self._last_seen_ms[position - 1] or self._has_no_sample_gap_before(position))
             else 0
         )
 
@@ -215,13 +216,13 @@ class RevisionSampler:
     def sample(self) -> None:
         """Record the leader's current revision and the time; record nothing if no leader responds."""
         if self._node.raft.lead and self._sample_timer is not None:
-            response = self._peers.ask(self._node.raft.lead, REVISION_RPC, b"", RESPONSE_SECONDS_MAX)
+            response = self._peers.ask(self._node.raft.lead, REVISION_RPC, b"", SAMPLE_RPC_SECONDS_MAX)
             sampled = response.addCallback(self._on_sample_response, self.revision_times.now_ms())
             sampled.addErrback(lambda failure: failure.trap(EtcdError))
 
     def _on_sample_response(self, response: bytes, requested_ms: int) -> None:
         if (
             self._sample_timer is not None
-            and self.revision_times.now_ms() - requested_ms <= RESPONSE_SECONDS_MAX * 1000
+            and self.revision_times.now_ms() - requested_ms <= SAMPLE_RPC_SECONDS_MAX * 1000
         ):
             self.revision_times.observe(decode_uint64(response))

@@ -62,12 +62,12 @@ class _TaskQueue:
         self.running: dict[Hashable, deque[_ScheduledTask]] = {}
         self._waiting_by_connection: dict[Hashable, dict[_ScheduledTask, None]] = {}
         self._running_count = 0
-        self._restartable_count = 0
+        self._running_restartable_count = 0
 
     @property
     def _is_full(self) -> bool:
         # One restartable task may always run, or a steady supply of the others would starve them.
-        return self._running_count >= self._running_max and self._restartable_count > 0
+        return self._running_count >= self._running_max and self._running_restartable_count > 0
 
     def may_start(self, task: _ScheduledTask) -> bool:
         """Return whether a slot is free for a task."""
@@ -81,7 +81,7 @@ class _TaskQueue:
         if starts:
             self.running.setdefault(task.connection, deque()).append(task)
             self._running_count += 1
-            self._restartable_count += task.restart is not None
+            self._running_restartable_count += task.restart is not None
         else:
             self._waiting_by_connection.setdefault(task.connection, {})[task] = None
         return starts
@@ -98,7 +98,7 @@ class _TaskQueue:
         if not self.running[connection]:
             del self.running[connection]
         self._running_count -= 1
-        self._restartable_count -= task.restart is not None
+        self._running_restartable_count -= task.restart is not None
 
     def start_waiting_tasks(self, connection: Hashable) -> list[_ScheduledTask]:
         """Start and return the waiting tasks that now fit, after a change to the tasks of ``connection``."""
@@ -120,7 +120,7 @@ class _TaskQueue:
                 return task
         return None
 
-    def rotate(self) -> _ScheduledTask:
+    def next_running_task(self) -> _ScheduledTask:
         """Return the running task whose turn it is."""
         connection = next(iter(self.running))
         tasks = self.running[connection] = self.running.pop(connection)
@@ -198,7 +198,7 @@ class Scheduler:
             self._paused_tasks.add(task)
         else:
             task.work.close()
-            task.work = _lazy_work(task.restart)
+            task.work = _start_work_lazily(task.restart)
 
     def _start_waiting_tasks(self, queue: _TaskQueue, connection: Hashable) -> None:
         self._paused_tasks.difference_update(queue.start_waiting_tasks(connection))
@@ -219,7 +219,7 @@ class Scheduler:
     def _run_next_slice(self) -> None:
         self._step_timer = None
         queue = self._choose_next_queue()
-        task = queue.rotate()
+        task = queue.next_running_task()
         try:
             next(task.work)
         except StopIteration as end:
@@ -280,19 +280,19 @@ class Scheduler:
                 task.done.errback(error)
 
 
-def _lazy_work(start: Callable[[], Work[Any]]) -> Work[Any]:
+def _start_work_lazily(start: Callable[[], Work[Any]]) -> Work[Any]:
     """Return work that holds nothing until its first slice."""
     return (yield from start())
 
 
 class StoreHasher:
-    """Computes store hashes, and records their duration in ``times``."""
+    """Computes store hashes, and records their duration in ``duration_histogram``."""
 
     def __init__(self, slices: Scheduler, store: IKV, now: Callable[[], float]) -> None:
         self._scheduler = slices
         self._store = store
         self._now = now
-        self.times = Histogram(0.01, 2, 15)
+        self.duration_histogram = Histogram(0.01, 2, 15)
         self._hashes_in_flight = 0
 
     def hash(self, revision: int) -> Deferred[Any]:
@@ -311,13 +311,13 @@ class StoreHasher:
         if self._hashes_in_flight < RUNNING_HASHES_MAX:
             hashing = self._store.hash(revision)
         else:
-            hashing = _lazy_work(lambda: self._store.hash(revision))
+            hashing = _start_work_lazily(lambda: self._store.hash(revision))
         self._hashes_in_flight += 1
         return self._scheduler.run(hashing, self).addBoth(self._on_hashed, self._now())
 
     def _on_hashed(self, result: Any, began: float) -> Any:
         self._hashes_in_flight -= 1
-        self.times.add(self._now() - began)
+        self.duration_histogram.add(self._now() - began)
         return result
 
     def hash_in_slices(self, revision: int) -> Work[Any]:
@@ -326,7 +326,7 @@ class StoreHasher:
             raise StoppedError
         began = self._now()
         result = yield from self._store.hash(revision)
-        self.times.add(self._now() - began)
+        self.duration_histogram.add(self._now() - began)
         return result
 
 
@@ -335,9 +335,9 @@ class CompactionQueue:
     Runs compactions sequentially. An error is passed to ``failed``, which must stop the member.
 
     Attributes:
-        slice_milliseconds: Duration of each slice.
-        total_milliseconds: Duration of whole compactions, pauses included.
-        finished_at: When the last compaction finished; ``None`` if none has since startup.
+        slice_ms_histogram: Duration of each slice.
+        duration_ms_histogram: Duration of whole compactions, pauses included.
+        last_finished_at: When the last compaction finished; ``None`` if none has since startup.
     """
 
     _log = Logger()
@@ -348,9 +348,9 @@ class CompactionQueue:
         self._scheduler = slices
         self._on_failure = failed
         self._now = now
-        self.slice_milliseconds = Histogram(1, 2, 13)
-        self.total_milliseconds = Histogram(100, 2, 14)
-        self.finished_at: float | None = None
+        self.slice_ms_histogram = Histogram(1, 2, 13)
+        self.duration_ms_histogram = Histogram(100, 2, 14)
+        self.last_finished_at: float | None = None
         self._pending_compactions: deque[Work[None]] = deque()
         self._idle_waiters: list[Deferred[None]] = []
         self._is_compacting = False
@@ -366,12 +366,12 @@ class CompactionQueue:
         """Run a compaction's work, recording and logging its duration."""
         began = at = self._now()
         for _ in work:
-            self.slice_milliseconds.add((self._now() - at) * 1000)
+            self.slice_ms_histogram.add((self._now() - at) * 1000)
             yield
             at = self._now()
-        self.finished_at = self._now()
-        took = self.finished_at - began
-        self.total_milliseconds.add(took * 1000)
+        self.last_finished_at = self._now()
+        took = self.last_finished_at - began
+        self.duration_ms_histogram.add(took * 1000)
         log_event(
             self._log.info, "finished scheduled compaction", compact_revision=revision, took=seconds(took)
         )

@@ -26,7 +26,7 @@ from twistedetcd.server.coordination.clustering import Clustering
 from twistedetcd.server.coordination.peers import RPC_TIMEOUT_SECONDS, decode_uint64
 from twistedetcd.server.storage.committer import Committer
 
-STALL_SECONDS_MIN = 5.0
+STALL_THRESHOLD_SECONDS_MIN = 5.0
 """Below the request timeout, so that a new leader is in place before the waiting clients give up."""
 UNCOMMITTED_BYTES_MAX = 64 * 1024 * 1024
 """What a leader that cannot commit holds in its log."""
@@ -39,9 +39,9 @@ STORAGE_DELAY_RPC = "storage-delay"
 WAL_STALL, BACKEND_STALL = "WAL", "backend"
 
 
-def stall_seconds(election_timeout_seconds: float) -> float:
+def stall_threshold_seconds(election_timeout_seconds: float) -> float:
     """Return how long a write to the WAL or the backend may take before it counts as stalled."""
-    return max(STALL_SECONDS_MIN, 3 * election_timeout_seconds)
+    return max(STALL_THRESHOLD_SECONDS_MIN, 3 * election_timeout_seconds)
 
 
 class MonitoredComponents(NamedTuple):
@@ -82,7 +82,7 @@ class StallMonitor:
         self._raft = member.node.raft
         self._tick_seconds = tick_seconds
         self._election_ticks = self._raft.config.election_ticks
-        self._stall_threshold_seconds = stall_seconds(self._election_ticks * tick_seconds)
+        self._stall_threshold_seconds = stall_threshold_seconds(self._election_ticks * tick_seconds)
         self._stall_threshold_ticks = round(self._stall_threshold_seconds / tick_seconds)
         self._backend_write_age, self._commit_index_age, self._follower_lag_age = (
             _UnchangedTickCounter(),

@@ -57,7 +57,7 @@ class StreamRegistry:
             for end in list(self._streams_requiring_leader):
                 self._close_stream(end, NoLeaderError())
 
-    def end_all(self, error: EtcdError) -> None:
+    def close_all(self, error: EtcdError) -> None:
         """Close every stream with ``error``."""
         for end in list(self._streams):
             self._close_stream(end, error)

@@ -44,7 +44,7 @@ class DBSnapshotFiles:
         self._transfer_count += 1
         temporary = os.path.join(self._directory, f"{self._transfer_count}{_TEMPORARY_SUFFIX}")
         return IncomingSnapshot(
-            self._files, temporary, self._path(index), index, bytes_max, self._sync_enabled
+            self._files, temporary, self._snapshot_path(index), index, bytes_max, self._sync_enabled
         )
 
     def list(self) -> list[int]:
@@ -54,7 +54,7 @@ class DBSnapshotFiles:
 
     def open(self, index: int) -> IFile:
         """Open the snapshot at ``index`` for `DBSnapshotReader`, or raise `FileNotFoundError`."""
-        return self._files.open(self._path(index))
+        return self._files.open(self._snapshot_path(index))
 
     def purge(self, index: int) -> int:
         """
@@ -64,10 +64,10 @@ class DBSnapshotFiles:
         """
         surplus = [stored_index for stored_index in self.list() if stored_index < index]
         for stored_index in reversed(surplus):
-            self._files.remove(self._path(stored_index))
+            self._files.remove(self._snapshot_path(stored_index))
         return len(surplus)
 
-    def _path(self, index: int) -> str:
+    def _snapshot_path(self, index: int) -> str:
         return os.path.join(self._directory, f"{index:016x}.snap.db")
 
 
@@ -83,7 +83,7 @@ class IncomingSnapshot:
     ) -> None:
         self._files = files
         self._temporary_path = temporary
-        self._path = path
+        self._final_path = path
         self._index = index
         self._bytes_max = bytes_max
         self._sync_enabled = sync
@@ -97,7 +97,9 @@ class IncomingSnapshot:
         assert self._file is not None, "the snapshot transfer has already ended"
         try:
             if self.size_bytes + len(chunk) > self._bytes_max:
-                raise SnapshotImageError(f"snapshot {self._path} is longer than {self._bytes_max} bytes")
+                raise SnapshotImageError(
+                    f"snapshot {self._final_path} is longer than {self._bytes_max} bytes"
+                )
             self._file.write(self.size_bytes, chunk)
         except BaseException:
             self.abort()
@@ -122,14 +124,14 @@ class IncomingSnapshot:
             db_snapshot.check()
             if self._sync_enabled:
                 file.sync()
-            self._files.rename(self._temporary_path, self._path)
+            self._files.rename(self._temporary_path, self._final_path)
         except BaseException:
             self.abort()
             raise
         self._file = None
         file.close()
         if self._sync_enabled:
-            self._files.sync_directory(os.path.dirname(self._path))
+            self._files.sync_directory(os.path.dirname(self._final_path))
 
     def abort(self) -> None:
         """Cancel the transfer and delete its file.  If deletion fails, `DBSnapshotFiles.clear` retries it."""

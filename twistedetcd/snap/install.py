@@ -17,8 +17,8 @@ from twistedetcd.schema import INSTALLING_SNAPSHOT_INDEX, META
 from twistedetcd.snap.bbolt.pages import Pair
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 
-OPERATIONS_MAX: Final = 10_000  # per batch
-BYTES_MAX: Final = 4 * 1024 * 1024  # per batch; a larger value gets its own batch
+BATCH_OPERATIONS_MAX: Final = 10_000  # per batch
+BATCH_BYTES_MAX: Final = 4 * 1024 * 1024  # per batch; a larger value gets its own batch
 
 
 def partially_installed_index(view: IReadTransaction) -> int | None:
@@ -41,8 +41,8 @@ def partially_installed_index(view: IReadTransaction) -> int | None:
 def install(
     backend: IBackend,
     db_snapshot: DBSnapshotReader,
-    operations_max: int = OPERATIONS_MAX,
-    bytes_max: int = BYTES_MAX,
+    operations_max: int = BATCH_OPERATIONS_MAX,
+    bytes_max: int = BATCH_BYTES_MAX,
     *,
     corrections: Batch | None = None,
 ) -> Work[None]:

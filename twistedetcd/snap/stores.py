@@ -19,10 +19,10 @@ from twistedetcd.snap.images import DBSnapshotFiles, IncomingSnapshot
 from twistedetcd.snap.install import install, partially_installed_index
 from twistedetcd.util.work import run_to_completion
 
-_INDEX_MAX = 1 << 64  # an index above all others
+_INFINITE_RAFT_INDEX = 1 << 64  # an index above all others
 
 
-def required_by_etcd(view: IReadTransaction) -> dict[bytes, dict[bytes, bytes]]:
+def extra_records_for_etcd(view: IReadTransaction) -> dict[bytes, dict[bytes, bytes]]:
     """
     Return the extra records that Go etcd needs in a database snapshot of ``view``.
 
@@ -44,8 +44,8 @@ class DBSnapshotStore:
         self, files: IFiles, directory: str, sync: bool, corrections: Callable[[DBSnapshotReader], Batch]
     ) -> None:
         self._directory = directory
-        self._files = DBSnapshotFiles(files, directory, sync)
-        self._record_corrections = corrections
+        self._snapshot_files = DBSnapshotFiles(files, directory, sync)
+        self._build_record_overrides = corrections
 
     def recover(self, backend: IBackend, snapshot_index: int, applied_index: int) -> None:
         """
@@ -59,27 +59,27 @@ class DBSnapshotStore:
         Raises:
             MemberError: The required snapshot is missing or unusable.
         """
-        self._files.clear()
+        self._snapshot_files.clear()
         view = backend.read()
         try:
             index = partially_installed_index(view)
         finally:
             view.close()
-        if index is None and snapshot_index > applied_index and snapshot_index in self._files.list():
+        if index is None and snapshot_index > applied_index and snapshot_index in self._snapshot_files.list():
             index = snapshot_index
         if index is not None:
             run_to_completion(self.install(backend, index))
-        self._files.purge(_INDEX_MAX if backend.durable or index is None else index)
+        self._snapshot_files.purge(_INFINITE_RAFT_INDEX if backend.durable or index is None else index)
 
     # See `twistedetcd.server.storage.snapshot_transfer.DBSnapshotStore`.
 
     def prepare_snapshot(self, view: IReadTransaction) -> Work[IImage]:
         """Prepare a database snapshot of ``view``.  Closing the snapshot closes the view."""
-        return OutgoingSnapshot((yield from prepare_db_snapshot(view, required_by_etcd(view))), view)
+        return OutgoingSnapshot((yield from prepare_db_snapshot(view, extra_records_for_etcd(view))), view)
 
     def receive(self, index: int, bytes_max: int) -> IncomingSnapshot:
         """Start receiving the database snapshot at ``index``."""
-        return self._files.receive(index, bytes_max)
+        return self._snapshot_files.receive(index, bytes_max)
 
     def install(self, backend: IBackend, index: int) -> Work[None]:
         """
@@ -89,25 +89,25 @@ class DBSnapshotStore:
             MemberError: The snapshot is missing or unusable.
             BackendError: A write failed.
         """
-        if index not in self._files.list():
+        if index not in self._snapshot_files.list():
             raise MemberError(
                 f"cannot finish installing the database snapshot at index {index}: its file is missing from "
                 f"{self._directory}; replace this member or restore a backup"
             )
-        file = self._files.open(index)
+        file = self._snapshot_files.open(index)
         try:
             db_snapshot = DBSnapshotReader(file)
-            yield from install(backend, db_snapshot, corrections=self._record_corrections(db_snapshot))
+            yield from install(backend, db_snapshot, corrections=self._build_record_overrides(db_snapshot))
         finally:
             file.close()
 
     def remove_obsolete_snapshots(self, backend: IBackend, index: int) -> None:
         """Delete received snapshot files below ``index``, or through ``index`` if the backend is durable."""
-        self._files.purge(index + 1 if backend.durable else index)
+        self._snapshot_files.purge(index + 1 if backend.durable else index)
 
     def remove_applied_snapshots(self, index: int) -> None:
         """Delete the snapshots up to ``index``, which a durable backend has already applied."""
-        self._files.purge(index + 1)
+        self._snapshot_files.purge(index + 1)
 
 
 @implementer(IImage)

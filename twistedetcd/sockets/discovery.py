@@ -174,7 +174,7 @@ class SearchDomains:
                     (int(one[6:]) for one in words if _NDOTS_PATTERN.fullmatch(one)), self._ndots
                 )
 
-    def names(self, name: str) -> list[str]:
+    def candidate_names(self, name: str) -> list[str]:
         """Return the candidate DNS names for ``name``, in query order."""
         if name.endswith("."):
             return [name]
@@ -228,7 +228,7 @@ class SystemResolver(ResolverBase):
 
     async def _query_name_servers(self, name: str, cls: int, type: int, seconds: Sequence[int]) -> Any:
         missing: Exception | None = None
-        for candidate in self._search_domains.names(name):
+        for candidate in self._search_domains.candidate_names(name):
             try:
                 response = await self._name_server_resolver.query(dns.Query(candidate, type, cls), seconds)
             except _NO_SUCH_NAME_ERRORS as error:

@@ -18,7 +18,7 @@ from twistedetcd.protocols.tls.handshakes import UnbufferedTLSTransport
 
 
 @implementer(IStreamClientEndpoint)
-class SecureEndpoint:
+class TLSClientEndpoint:
     """
     Adds TLS to the connections of another endpoint.
 

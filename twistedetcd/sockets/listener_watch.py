@@ -13,7 +13,7 @@ from twistedetcd.util.twisted_private import was_port_stopped
 POLL_INTERVAL_SECONDS = 0.5
 
 
-class ListenerWatch:
+class ClosedListenerMonitor:
     """
     Reports the first listener that closes without a call to its ``stopListening``.
 

@@ -146,7 +146,7 @@ class ResolvingEndpoint:
         if not hosts:
             raise DNSLookupError(f"host {self._host} has no address")
 
-        async def attempt(index: int, host: str) -> IProtocol:
+        async def connect_to_address(index: int, host: str) -> IProtocol:
             if index:
                 await deferLater(self._reactor, index * CONNECT_ATTEMPT_DELAY_SECONDS)
             # This endpoint only calls connectTCP, which also accepts IPv6 addresses.
@@ -158,7 +158,9 @@ class ResolvingEndpoint:
 
         # Twisted's HostnameEndpoint does the same, but installs the global reactor as a side effect.
         try:
-            _, protocol = await race([Deferred.fromCoroutine(attempt(*one)) for one in enumerate(hosts)])
+            _, protocol = await race(
+                [Deferred.fromCoroutine(connect_to_address(*one)) for one in enumerate(hosts)]
+            )
         except FailureGroup as group:
             if any(one.check(CancelledError, ConnectingCancelledError) for one in group.failures):
                 raise CancelledError from None

@@ -34,12 +34,12 @@ def ignore_stale_events(clock: IReactorTime, port: IListeningPort) -> None:
     if not isinstance(port, Port):
         return
 
-    def resume() -> None:
+    def resume_accepting() -> None:
         if port.connected and not port.disconnecting:
             port.startReading()
 
     port.stopReading()
-    clock.callLater(0, resume)
+    clock.callLater(0, resume_accepting)
 
 
 @implementer(IStreamClientEndpoint)

@@ -112,7 +112,7 @@ def enforces_peer_sans(config: Config, is_first_start: bool) -> bool:
     Raises:
         OSError: The marker file cannot be written.
     """
-    path = DataDirectory(config.data_dir).peer_addresses_checked
+    path = DataDirectory(config.data_dir).peer_address_check_marker
     if is_first_start:
         _write_private_file(path, b"Members must dial from an address that their certificate is for.\n")
     skipped = config.peer_skip_client_san_verification

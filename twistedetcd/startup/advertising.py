@@ -59,7 +59,7 @@ def with_advertise_address(config: Config, detect_host: Callable[[], str]) -> Co
     return dataclasses.replace(config, initial_advertise_peer_urls=urls, initial_cluster=cluster)
 
 
-def default_host() -> str:
+def default_route_address() -> str:
     """
     Return the IPv4 address of the default route's interface.
 

@@ -22,7 +22,7 @@ class ApplierPlugins:
     The applier plugins selected by ``--applier``.
 
     Attributes:
-        required_spec: The plugins that change results, on which all members must agree.
+        required_appliers_spec: The plugins that change results, on which all members must agree.
 
     Raises:
         ConfigError: A plugin name, option or value is invalid.
@@ -31,7 +31,7 @@ class ApplierPlugins:
     def __init__(self, spec: str) -> None:
         words = spec.split()
         factories = [select_plugin("--applier", word) for word in words]
-        self.required_spec = " ".join(
+        self.required_appliers_spec = " ".join(
             word for word, (factory, _) in zip(words, factories, strict=True) if factory.changes_results
         )
         self._local_appliers = [

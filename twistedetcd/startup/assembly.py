@@ -35,7 +35,7 @@ from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.journal import Journal
 from twistedetcd.files.small import read_file, replace_file
-from twistedetcd.files.space import require_free_space, reserve_bytes_for
+from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
 from twistedetcd.interfaces import (
     IWAL,
     IBoundedBatches,
@@ -45,7 +45,7 @@ from twistedetcd.interfaces import (
     IReadTransaction,
 )
 from twistedetcd.mvcc.watch import Watches
-from twistedetcd.peers.choice import NoPeers
+from twistedetcd.peers.choice import NullPeerTransport
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.raft.node import RawNode
@@ -53,7 +53,7 @@ from twistedetcd.raft.types import Message, Snapshot
 from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.apply_loop import ApplyLoop
 from twistedetcd.server.bootstrap import read_consistent_index
-from twistedetcd.server.consensus.intake import AdmissionConditions, Intake
+from twistedetcd.server.consensus.intake import AdmissionConditions, RequestIntake
 from twistedetcd.server.consensus.proposal_check import validate_forwarded_proposal
 from twistedetcd.server.consensus.proposals import Proposals
 from twistedetcd.server.consensus.raftnode import RaftLog, RaftNode
@@ -74,12 +74,17 @@ from twistedetcd.server.member import (
     PeriodicTask,
     StorageComponents,
 )
-from twistedetcd.server.refusals import Refusals
+from twistedetcd.server.refusals import OverloadRejections
 from twistedetcd.server.request_latency import ApplyLatency, SlowRequestLog
-from twistedetcd.server.revision_times import ENTRIES_MAX, JOURNAL_RECORD, RevisionSampler, RevisionTimes
+from twistedetcd.server.revision_times import (
+    INDEXED_REVISIONS_MAX,
+    JOURNAL_RECORD_STRUCT,
+    RevisionSampler,
+    RevisionTimes,
+)
 from twistedetcd.server.scheduler import CompactionQueue, Scheduler, StoreHasher
 from twistedetcd.server.stalls import MonitoredComponents, StallMonitor
-from twistedetcd.server.storage.autocompaction import AutoCompaction, Retention
+from twistedetcd.server.storage.autocompaction import AutoCompaction, CompactionRetention
 from twistedetcd.server.storage.autodefrag import AutoDefragmentation
 from twistedetcd.server.storage.committer import BackendActivity, BackendWriters, BatchLimits, Committer
 from twistedetcd.server.storage.defragmentation import Defragmentation
@@ -108,7 +113,7 @@ class MemberAssembly:
     Attributes:
         turn: Schedules work for the end of a reactor turn.
         methods: The gRPC methods, by path.
-        clients: The traffic counters by client.
+        client_traffic: The traffic counters by client.
         raft_log: The log entries in memory; initially those recovered from the WAL.
         has_interceptors: Whether any call interceptor is installed.
 
@@ -123,7 +128,7 @@ class MemberAssembly:
         self._config = config
         self._host = host
         self._applier_plugins = ApplierPlugins(config.applier)
-        self._refused_request_counts = Refusals(host.clock.seconds)
+        self._refused_request_counts = OverloadRejections(host.clock.seconds)
         self._failure_signal = FailureSignal()
         activity = BackendActivity()
         self.turn = Turn(host.clock, give_way=host.yield_cpu)
@@ -158,7 +163,7 @@ class MemberAssembly:
         clustering = Clustering(
             host.clock, state.cluster, node, peers, role, self._build_clustering_options(state)
         )
-        snapshots = self._build_snapshots(node, role, storage)
+        snapshots = self._build_snapshot_manager(node, role, storage)
         consensus = ConsensusComponents(intake, node, apply_loop, snapshots, clustering, slow_log, self.turn)
         controllers = self._build_controllers(state, storage, consensus)
         self.member: EtcdServer = EtcdServer(host.clock, state, storage, consensus, controllers)
@@ -167,7 +172,7 @@ class MemberAssembly:
         identity = Identity(state.auth, tokens, config.client_cert_auth)
         links = self._build_call_interceptors(identity)
         self.has_interceptors = bool(links)
-        self.clients = ClientTraffic(identity)
+        self.client_traffic = ClientTraffic(identity)
         self.methods = self._build_grpc_methods(identity, links)
 
     def start(self) -> Deferred[None]:
@@ -175,7 +180,9 @@ class MemberAssembly:
         is_new = not self.disk.consistent_index.index
         started = self.member.start()
         if "InitialCorruptCheck=true" in self._config.feature_gates and not is_new:
-            started.addCallback(lambda _: Deferred.fromCoroutine(self.member.corruption.run_initial_check()))
+            started.addCallback(
+                lambda _: Deferred.fromCoroutine(self.member.corruption_checker.run_initial_check())
+            )
             started.addErrback(self._stop_on_corruption)
         return started
 
@@ -239,8 +246,8 @@ class MemberAssembly:
             defragmentation=self._build_defragmentation(writers, snapshot_transfer, compactions),
             quota=quota,
             compactions=compactions,
-            hashes=StoreHasher(slow_reads, self.disk.store, host.clock.seconds),
-            slow_reads=slow_reads,
+            store_hasher=StoreHasher(slow_reads, self.disk.store, host.clock.seconds),
+            slow_read_scheduler=slow_reads,
         )
 
     def _build_snapshot_transfer(self, writers: BackendWriters, apply_loop: ApplyLoop) -> SnapshotTransfer:
@@ -252,19 +259,21 @@ class MemberAssembly:
             images=disk.db_snapshots,
             snapshotter=disk.snapshots,
             replica=ReplicatedStateHooks(
-                describe=_raft_snapshot_of_view, reload=disk.reload, applied=lambda: apply_loop.index
+                build_raft_snapshot=_raft_snapshot_of_transaction,
+                reload=disk.reload,
+                get_applied_index=lambda: apply_loop.index,
             ),
             require_space=lambda size, total: require_free_space(
                 host.files,
                 disk.backend_directory,
                 size,
                 "receive and install a database snapshot",
-                reserve_bytes_for(total),
+                free_space_reserve_bytes(total),
             ),
         )
 
     def _build_raft_node(
-        self, raft: RawNode, intake: Intake, apply_loop: ApplyLoop, peers: _RaftPeers
+        self, raft: RawNode, intake: RequestIntake, apply_loop: ApplyLoop, peers: _RaftPeers
     ) -> RaftNode:
         config, disk = self._config, self.disk
         applied = disk.consistent_index.index, disk.consistent_index.term
@@ -289,7 +298,7 @@ class MemberAssembly:
         return AdmissionConditions(
             quota=quota,
             auth=self.disk.state.auth,
-            refusals=self._refused_request_counts,
+            overload_rejections=self._refused_request_counts,
             is_learner=lambda: role.is_learner,
             is_overloaded=lambda: pending.is_full or apply_loop.is_backlog_full,
             deadline=lambda: now() + timeout_seconds,
@@ -297,33 +306,37 @@ class MemberAssembly:
 
     def _build_intake(
         self, raft: RawNode, proposals: Proposals, conditions: AdmissionConditions, slow_log: SlowRequestLog
-    ) -> Intake:
+    ) -> RequestIntake:
         # Random, not the time of day: with a clock set back, an old entry could be taken for a new request.
         first_id = (raft.id & 0xFFFF) << 48 | self._host.randrange(FIRST_REQUEST_ID_LIMIT)
         reads = ReadIndex(first_id, raft.read_index, self._host.clock.seconds, slow_log)
-        return Intake(proposals, reads, RequestEncoder(first_id), conditions, self.turn.wake)
+        return RequestIntake(proposals, reads, RequestEncoder(first_id), conditions, self.turn.wake)
 
     def _build_applier_chain(
         self, state: MemberState, quota: Quota, compactions: CompactionQueue
     ) -> ApplierChain:
-        def observers() -> list[ApplierWrapper]:
+        def build_quota_appliers() -> list[ApplierWrapper]:
             return (
-                [lambda next_applier: QuotaApplier(next_applier, quota.spend)] if quota.is_nearly_full else []
+                [lambda next_applier: QuotaApplier(next_applier, quota.deduct_free_bytes)]
+                if quota.is_nearly_full
+                else []
             )
 
         plugins = self._applier_plugins.applier_wrappers
-        chain = build_applier_chain(self.disk.state, state.header, compactions.add, plugins, observers)
+        chain = build_applier_chain(
+            self.disk.state, state.header, compactions.add, plugins, build_quota_appliers
+        )
         quota.on_nearly_full.append(chain.rebuild)
         return chain
 
     def _build_peers(self, raft: RawNode, snapshot_transfer: SnapshotTransfer) -> Peers:
         cluster, bytes_max = self.disk.cluster, max(FORWARDED_ENTRY_BYTES_MAX, self._config.max_request_bytes)
         hooks = PeerHooks(
-            wake=self.turn.wake,
+            schedule_flush=self.turn.wake,
             flush_now=self.turn.hurry,
-            lead=lambda: raft.lead,
-            removed=lambda: self._failure_signal(Failure(MemberRemovedError())),
-            validate=lambda entry: (
+            get_leader_id=lambda: raft.lead,
+            on_member_removed=lambda: self._failure_signal(Failure(MemberRemovedError())),
+            validate_proposal=lambda entry: (
                 validate_forwarded_proposal(entry, cluster) if len(entry.data) <= bytes_max else None
             ),
         )
@@ -347,26 +360,26 @@ class MemberAssembly:
             election_timeout_seconds=config.election_timeout_ms / 1000,
             strict_reconfiguration=config.strict_reconfig_check,
             advance_initial_ticks=config.initial_election_tick_advance,
-            appliers=self._applier_plugins.required_spec,
+            appliers=self._applier_plugins.required_appliers_spec,
             downgrade_check_seconds=config.downgrade_check_time_seconds,
             saved_capabilities=self._load_saved_capabilities(),
         )
 
-    def _build_snapshots(
+    def _build_snapshot_manager(
         self, node: RaftNode, role: LocalRole, storage: StorageComponents
     ) -> RaftSnapshotManager:
         config, disk = self._config, self.disk
         source = SnapshotSource(
-            applied=lambda: node.applied_index,
-            log_bytes=_wal_entry_bytes_getter(disk.wal),
-            state=lambda: Snapshot(
+            get_applied_index=lambda: node.applied_index,
+            get_wal_entry_bytes=_wal_entry_bytes_getter(disk.wal),
+            build_snapshot=lambda: Snapshot(
                 node.applied_index,
                 node.applied_term,
                 role.configuration,
                 _encode_cluster_membership(disk.cluster),
             ),
-            commit=lambda: storage.committer.flush(stamp_index=True),
-            record=node.record_snapshot,
+            commit_backend=lambda: storage.committer.flush(stamp_index=True),
+            record_in_wal=node.record_snapshot,
             purge_db_snapshots=storage.snapshot_transfer.purge,
         )
         snapshot_interval = config.snapshot_count if disk.backend.durable else None
@@ -392,7 +405,7 @@ class MemberAssembly:
             intake,
             consensus.apply_loop,
             clustering,
-            storage.slow_reads,
+            storage.slow_read_scheduler,
             self._failure_signal,
         )
         alarm_controller = AlarmController(
@@ -412,7 +425,9 @@ class MemberAssembly:
             clock, self._load_revision_times(), consensus.node, clustering.peers, election_seconds
         )
         periodic.append(sampler)
-        retention = Retention(*parse_retention(config.auto_compaction_mode, config.auto_compaction_retention))
+        retention = CompactionRetention(
+            *parse_retention(config.auto_compaction_mode, config.auto_compaction_retention)
+        )
         if any(retention):
             periodic.append(
                 AutoCompaction(clock, retention, lambda: state.store.revision, intake.propose_as_leader)
@@ -428,15 +443,17 @@ class MemberAssembly:
                 clock, self.disk.lessor, context, election_seconds, request_timeout_seconds(config)
             ),
             alarm_controller=alarm_controller,
-            corruption=self._build_corruption_checker(storage.hashes, consensus, alarm_controller),
-            stalls=stalls,
-            refusals=self._refused_request_counts,
+            corruption_checker=self._build_corruption_checker(
+                storage.store_hasher, consensus, alarm_controller
+            ),
+            stall_monitor=stalls,
+            overload_rejections=self._refused_request_counts,
             streams=StreamRegistry(clock, stalls.has_leader, election_seconds),
             watch_driver=WatchDriver(clock, state.watches, self._failure_signal),
             revision_sampler=sampler,
             periodic_tasks=periodic,
             failure_signal=self._failure_signal,
-            failed=self._host.on_failure,
+            on_fatal_error=self._host.on_failure,
         )
 
     def _build_corruption_checker(
@@ -467,7 +484,7 @@ class MemberAssembly:
             self.member,
             config.max_txn_ops,
             WatchOptions(fragment_bytes, config.watch_progress_notify_interval_seconds, host.jitter),
-            allow_membership_changes=not isinstance(host.transport, NoPeers),
+            allow_membership_changes=not isinstance(host.transport, NullPeerTransport),
             identity=identity,
             passwords=Passwords(
                 host.run_in_hasher,
@@ -476,7 +493,7 @@ class MemberAssembly:
                 lambda: self._refused_request_counts.refuse("passwords"),
             ),
             links=links,
-            clients=self.clients,
+            clients=self.client_traffic,
         )
 
     def _load_saved_capabilities(self) -> SavedCapabilities:
@@ -489,7 +506,7 @@ class MemberAssembly:
 
     def _load_revision_times(self) -> RevisionTimes:
         host, path = self._host, DataDirectory(self._config.data_dir).revision_times
-        journal = Journal(host.files, path, JOURNAL_RECORD.size, ENTRIES_MAX)
+        journal = Journal(host.files, path, JOURNAL_RECORD_STRUCT.size, INDEXED_REVISIONS_MAX)
         return RevisionTimes(
             host.wall_clock,
             lambda: self.disk.store.revision,
@@ -529,7 +546,7 @@ class MemberAssembly:
         self, writers: BackendWriters, snapshot_transfer: SnapshotTransfer, compactions: CompactionQueue
     ) -> Defragmentation | None:
         host, disk = self._host, self.disk
-        make_replacement = host.replacement
+        make_replacement = host.create_replacement_store
         if make_replacement is None:
             return None
         return Defragmentation(
@@ -591,7 +608,7 @@ class _RaftPeers:
         return self._snapshot_transfer.save_raft_snapshot(snapshot)
 
     def install(self, snapshot: Snapshot) -> Deferred[None]:
-        self._apply_loop.hold()
+        self._apply_loop.pause()
         return self._snapshot_transfer.install(snapshot)
 
 
@@ -606,7 +623,7 @@ def _encode_cluster_membership(cluster: Cluster) -> bytes:
     return encode_membership(cluster.members, cluster.removed, cluster.version)
 
 
-def _raft_snapshot_of_view(view: IReadTransaction) -> Snapshot:
+def _raft_snapshot_of_transaction(view: IReadTransaction) -> Snapshot:
     """Return the raft snapshot that describes a read transaction, which may not be the latest."""
     cluster = Cluster(cast(IOverlay, view))  # only read
     cluster.restore()

@@ -66,7 +66,7 @@ def open_backend(spec: str, snap_dir: str, free_bytes_max: int = 0) -> IBackend:
         backend = IBackend(factory.open(path, **options))
         try:
             if location != read_store_marker(directory) or (location is None and backend.durable):
-                directory.write_marker(location or StoreLocation(factory.name))
+                directory.write_backend_marker(location or StoreLocation(factory.name))
             free = backend.size_bytes() - backend.size_in_use_bytes()
             if backend.durable and free_bytes_max and free >= free_bytes_max:
                 backend = _defragment_if_space_allows(backend, ReplacementStore(spec, directory.path), free)
@@ -93,7 +93,7 @@ def _defragment_if_space_allows(
 
 def _create_lmdb(spec: str, directory: StoreDirectory) -> None:
     """Create ``db`` atomically, because a file without LMDB's header would be taken for etcd's."""
-    directory.write_marker(StoreLocation("lmdb"))
+    directory.write_backend_marker(StoreLocation("lmdb"))
     replacement = ReplacementStore(spec, directory.path)
     try:
         with closing(replacement.open()):

@@ -108,7 +108,7 @@ class ClientPorts(Service):
         self._config = config
         self._member = member = assembly.member
         collectors = [*collectors, LogCollector()]
-        counters = CallCounters(label, assembly.clients.traffic_of)
+        counters = CallCounters(label, assembly.client_traffic.traffic_of)
         message_bytes_max = config.max_request_bytes + GRPC_OVERHEAD_BYTES
         gateway = None
         if config.enable_grpc_gateway:
@@ -117,7 +117,7 @@ class ClientPorts(Service):
                 assembly.methods,
                 message_bytes_max,
                 config.client_cert_auth,
-                assembly.clients.traffic_of,
+                assembly.client_traffic.traffic_of,
             )
         origin_policy = OriginPolicy(config.cors, config.host_whitelist)
         self._has_console = config.enable_console and gateway is not None
@@ -241,7 +241,7 @@ class ClientPorts(Service):
         )
 
     def _drain_connections(self, _: object) -> Any:
-        self._member.streams.end_all(StoppedError())
+        self._member.streams.close_all(StoppedError())
         for factory in (self.factory, self.metrics_factory, self.http_factory):
             factory.drain()
         for wrapper in self.sites:

@@ -38,9 +38,9 @@ from twistedetcd.schema import META
 from twistedetcd.server.bootstrap import (
     ConsistentIndex,
     check_advertised_urls,
-    check_identity,
+    check_backend_lists_member,
     check_wal_covers_backend,
-    is_member,
+    is_member_at_index,
     new_raft,
     raft_position_records,
     read_consistent_index,
@@ -53,14 +53,14 @@ from twistedetcd.snap.stores import DBSnapshotStore
 from twistedetcd.startup.initial_cluster import JoinInfo, initial_cluster_of
 from twistedetcd.startup.voters import (
     check_conf_state_repairable,
-    conf_state_of_roster,
-    configuration_matches_roster,
-    describe_mismatch,
-    snapshot_corrections,
+    conf_state_from_membership,
+    conf_state_matches_membership,
+    describe_conf_state_mismatch,
+    snapshot_membership_repairs,
 )
 from twistedetcd.startup.wal_selection import configured_wal
 from twistedetcd.util.work import run_to_completion
-from twistedetcd.wal.log import BUSY_SECONDS, INLINE_SYNC_SECONDS
+from twistedetcd.wal.log import DISK_BUSY_PERIOD_SECONDS, INLINE_FSYNC_SECONDS_MAX
 from twistedetcd.wal.opening import LogOptions
 from twistedetcd.wire import Metadata, decode_metadata, encode_metadata
 
@@ -76,7 +76,7 @@ class MemberDisk:
     Args:
         log_options: Returns the WAL options, given an existing directory on the WAL's disk.
         closers: Receives cleanup functions. Call them in reverse order, even if the constructor raises.
-        joined: The cluster being joined; required if `must_join`.
+        joined: The cluster being joined; required if `must_join_cluster`.
 
     Attributes:
         directory: The names of the member's files.
@@ -216,11 +216,11 @@ class MemberDisk:
         node_id = self.identity.node_id
         try:
             log = [*recovered.changes, *recovered.entries]
-            known = is_member(node_id, self.snapshot, log, self.consistent_index.index)
+            known = is_member_at_index(node_id, self.snapshot, log, self.consistent_index.index)
         except ConfChangeError as error:
             raise self._inconsistent_wal_error(error) from error
         if known or self.cluster.is_removed(node_id):
-            check_identity(self.cluster, node_id)
+            check_backend_lists_member(self.cluster, node_id)
         advertised = self._config.initial_advertise_peer_urls
         # The default URL identifies no member, and a forced new cluster has no other members.
         if advertised != (DEFAULT_PEER_URL,) and not self._config.force_new_cluster:
@@ -242,8 +242,8 @@ class MemberDisk:
             return
         # Until an entry is applied after a snapshot, raft starts from the snapshot's configuration.
         last = snapshot if snapshot.index == mark.index else mark
-        required_conf_state = conf_state_of_roster(self.cluster)
-        if not configuration_matches_roster(last.conf_state, self.cluster):
+        required_conf_state = conf_state_from_membership(self.cluster)
+        if not conf_state_matches_membership(last.conf_state, self.cluster):
             if not self._config.force_new_cluster:
                 applied = [one for one in (*recovered.changes, *recovered.entries) if one.index <= mark.index]
                 try:
@@ -254,7 +254,7 @@ class MemberDisk:
                     raise self._inconsistent_wal_error(error) from error
             _log.warn(
                 "repairing the raft configuration: {difference}",
-                difference=describe_mismatch(last.conf_state, self.cluster),
+                difference=describe_conf_state_mismatch(last.conf_state, self.cluster),
             )
             if last is snapshot:
                 self.snapshot = snapshot._replace(conf_state=required_conf_state)
@@ -268,12 +268,12 @@ class MemberDisk:
             self.pending.drop_committed_batch()
             mark.read()
 
-    def _snapshot_corrections(self, image: DBSnapshotReader) -> Batch:
+    def _snapshot_membership_repairs(self, image: DBSnapshotReader) -> Batch:
         """Return the records that make a received database agree with its raft snapshot."""
         try:
             for index, term in self.snapshots.list():
                 if index == image.consistent_index:
-                    return snapshot_corrections(self.snapshots.read(index, term), image.pairs)
+                    return snapshot_membership_repairs(self.snapshots.read(index, term), image.pairs)
         except ValueError as error:
             raise MemberError(
                 f"the snapshot at index {image.consistent_index} in {self._snap_dir} is damaged: {error}; "
@@ -332,7 +332,7 @@ class MemberDisk:
     def _load_backend_state(self) -> None:
         backend = self.backend
         self.db_snapshots = DBSnapshotStore(
-            self._files, self._snap_dir, not self._config.unsafe_no_fsync, self._snapshot_corrections
+            self._files, self._snap_dir, not self._config.unsafe_no_fsync, self._snapshot_membership_repairs
         )
         self.db_snapshots.recover(backend, self.snapshot.index, self._applied_index)
         self.pending = pending = WriteBuffer(backend)
@@ -426,10 +426,10 @@ def _check_received_snapshot(pending: WriteBuffer) -> None:
     cluster = Cluster(pending)
     cluster.restore()
     index, _, configuration = read_consistent_index(pending.get)
-    if not configuration_matches_roster(configuration, cluster):
+    if not conf_state_matches_membership(configuration, cluster):
         raise MemberError(
             f"the leader's snapshot at index {index} is inconsistent: "
-            f"{describe_mismatch(configuration, cluster)}; upgrade or replace the leader, "
+            f"{describe_conf_state_mismatch(configuration, cluster)}; upgrade or replace the leader, "
             "then restart this member"
         )
 
@@ -439,14 +439,14 @@ def is_lock_error(error: MemberError) -> bool:
     return isinstance(error.__cause__, BlockingIOError)
 
 
-def is_new(config: Config, files: IFiles) -> bool:
+def is_first_start(config: Config, files: IFiles) -> bool:
     """Return whether the member has no WAL yet."""
     return not configured_wal(config, files).exists()
 
 
-def must_join(config: Config, files: IFiles) -> bool:
+def must_join_cluster(config: Config, files: IFiles) -> bool:
     """Return whether the member has no WAL yet and is configured to join an existing cluster."""
-    return config.initial_cluster_state == "existing" and is_new(config, files)
+    return config.initial_cluster_state == "existing" and is_first_start(config, files)
 
 
 def _resolve_join_info(config: Config, joined: JoinInfo | None) -> JoinInfo:
@@ -499,10 +499,10 @@ def _threaded_fsync_deadline(config: Config, files: IFiles, clock: IReactorTime,
         seconds = median_sync_seconds(files, directory, clock.seconds)
     except OSError:
         return -inf  # the WAL will hit the same error and report the file
-    is_slow = seconds > INLINE_SYNC_SECONDS
+    is_slow = seconds > INLINE_FSYNC_SECONDS_MAX
     _log.info(
         "WAL fsync takes {milliseconds} ms; running it in {place}",
         milliseconds=round(seconds * 1000, 3),
         place="a thread, while the disk is slow" if is_slow else "the reactor, unless the disk is busy",
     )
-    return clock.seconds() + BUSY_SECONDS if is_slow else -inf
+    return clock.seconds() + DISK_BUSY_PERIOD_SECONDS if is_slow else -inf

@@ -26,7 +26,7 @@ from twistedetcd.startup.etcd_data import (
     OUTDATED_PEERS_MESSAGE,
     STALE_MEMBERS_MESSAGE,
     EtcdData,
-    check_headroom,
+    check_quota_headroom,
     copy_bbolt_to_backend,
     open_bbolt_file,
     read_etcd_data,
@@ -97,7 +97,7 @@ def _stage_converted_store(config: Config, directory: DataDirectory) -> None:
                 copy_bbolt_to_backend(image, config.backend, staging, _make_progress_logger())
             ) as backend:
                 backend.write(data.corrections)
-                check_headroom(backend.size_in_use_bytes(), config.quota_backend_bytes)
+                check_quota_headroom(backend.size_in_use_bytes(), config.quota_backend_bytes)
             _log.info("verified the converted database")
             enforces_peer_sans(
                 config, is_first_start=True
@@ -108,7 +108,7 @@ def _stage_converted_store(config: Config, directory: DataDirectory) -> None:
 
 
 def _check_convertible(data: EtcdData, config: Config) -> None:
-    if data.has_old_peers and not config.force_new_cluster:
+    if data.may_have_outdated_peers and not config.force_new_cluster:
         raise MemberError(
             f"cannot convert {data.database}: {OUTDATED_PEERS_MESSAGE}; upgrade all members to etcd "
             f"{OLDEST_TRUSTED_VERSION} or later first, or stop them all and use `twistedetcdutl import`"
@@ -129,10 +129,10 @@ def _make_progress_logger() -> Callable[[float], None]:
     """Return a callback that logs conversion progress every 10 percent."""
     logged = 0
 
-    def report(done: float) -> None:
+    def log_progress(done: float) -> None:
         nonlocal logged
         if (percent := int(done * 10) * 10) > logged:
             logged = percent
             log_event(_log.info, "copying etcd database", percent=percent)
 
-    return report
+    return log_progress

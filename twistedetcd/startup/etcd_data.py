@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError
 
 from twistedetcd.apply.request import CLUSTER_VERSION_SET, PARSER_LIMITS_MESSAGE, check_name_limits, decode
 from twistedetcd.auth.store import NAME_BYTES_MAX, check_name_length
-from twistedetcd.cluster.roster import Roster
+from twistedetcd.cluster.roster import MemberRegistry
 from twistedetcd.cluster.version import (
     OLDEST_CLUSTER_VERSION,
     OLDEST_PEER_VERSION,
@@ -47,8 +47,8 @@ from twistedetcd.startup.v2_keys import is_v2_request, v2_keys
 from twistedetcd.startup.voters import (
     BucketRecordsReader,
     check_conf_state_repairable,
-    conf_state_of_roster,
-    configuration_matches_roster,
+    conf_state_from_membership,
+    conf_state_matches_membership,
     membership_in_snapshot,
     membership_records,
     stored_membership,
@@ -56,7 +56,7 @@ from twistedetcd.startup.voters import (
 from twistedetcd.util.checksum import crc32c
 from twistedetcd.wal.reading import committed_snapshots, verify
 
-_QUOTED_BYTES_MAX = 60
+_QUOTED_NAME_BYTES_MAX = 60
 OUTDATED_PEERS_MESSAGE = (
     f"the cluster version is below {OLDEST_PEER_VERSION}, and older etcd members crash in a mixed cluster"
 )
@@ -77,13 +77,13 @@ class EtcdData(NamedTuple):
     log: Recovered
     v2_keys: list[str]
     """The keys of the v2 API, which a conversion loses."""
-    has_old_peers: bool
+    may_have_outdated_peers: bool
     """Whether other members may run an etcd that is too old to share a cluster with this server."""
     has_stale_members: bool
     """Whether the database lists the wrong members, which ``corrections`` repairs."""
 
 
-class Checksum(NamedTuple):
+class DatabaseChecksum(NamedTuple):
     """The CRC-32C and the size of all records of a database."""
 
     crc: int
@@ -141,7 +141,7 @@ def read_etcd_data(snap_dir: str, wal_dir: str, keep_applied: bool = False, forc
             _check_entry_is_supported(entry, wal_dir)
     with open_bbolt_file(path) as image:
         try:
-            check_version(image.pairs, path)
+            check_database_version(image.pairs, path)
             return _derive_etcd_data(path, image, index, snapshot, log, forced)
         except ValueError as error:
             raise MemberError(f"cannot use the etcd database {path}: {error}") from error
@@ -175,7 +175,7 @@ def check_auth_names(path: str) -> None:
                     ) from error
 
 
-def check_version(pairs: BucketRecordsReader, path: str) -> None:
+def check_database_version(pairs: BucketRecordsReader, path: str) -> None:
     """Raise `MemberError` if a database has a newer cluster or storage version than this server supports."""
     for bucket, key in ((CLUSTER, CLUSTER_VERSION), (META, STORAGE_VERSION)):
         if stored := dict(pairs(bucket)).get(key):
@@ -226,7 +226,7 @@ def _check_entry_is_supported(entry: Entry, wal_dir: str) -> None:
 
 
 def _quote_name(name: bytes) -> str:
-    return repr(name[:_QUOTED_BYTES_MAX])[1:] + ("..." if len(name) > _QUOTED_BYTES_MAX else "")
+    return repr(name[:_QUOTED_NAME_BYTES_MAX])[1:] + ("..." if len(name) > _QUOTED_NAME_BYTES_MAX else "")
 
 
 def _derive_etcd_data(
@@ -240,12 +240,12 @@ def _derive_etcd_data(
     configuration, replayed = _replay_membership(stored, snapshot, changes)
     # etcd 3.6 lists the members in its buckets, which may still hold mistakes of etcd 3.5.
     uses_buckets = STORAGE_VERSION in dict(image.pairs(META))
-    roster = stored if uses_buckets and configuration_matches_roster(configuration, stored) else replayed
+    roster = stored if uses_buckets and conf_state_matches_membership(configuration, stored) else replayed
     batch = {
         META: raft_position_records(index, term, configuration),
         **membership_records(roster, image.pairs),
     }
-    if not configuration_matches_roster(configuration, roster) and not forced:
+    if not conf_state_matches_membership(configuration, roster) and not forced:
         try:
             check_conf_state_repairable(configuration, roster, snapshot, changes, path)
         except MemberError as error:
@@ -259,14 +259,14 @@ def _derive_etcd_data(
         snapshot,
         log,
         v2_keys(snapshot, (*log.changes, *log.entries)),
-        has_old_peers=len(roster.members) > 1 and _is_cluster_version_too_old(image),
-        has_stale_members=not configuration_matches_roster(conf_state_of_roster(roster), stored),
+        may_have_outdated_peers=len(roster.members) > 1 and _is_cluster_version_too_old(image),
+        has_stale_members=not conf_state_matches_membership(conf_state_from_membership(roster), stored),
     )
 
 
 def _replay_membership(
-    stored: Roster, snapshot: Snapshot, changes: Sequence[Entry]
-) -> tuple[ConfState, Roster]:
+    stored: MemberRegistry, snapshot: Snapshot, changes: Sequence[Entry]
+) -> tuple[ConfState, MemberRegistry]:
     """
     Rebuild the raft configuration and the membership from the raft snapshot and the WAL, as etcd does.
 
@@ -291,7 +291,7 @@ def _replay_membership(
         one._replace(name=new.name, client_urls=new.client_urls) if new.name else one
         for one, new in published
     ]
-    return ConfState(tuple(sorted(voters)), tuple(sorted(learners))), Roster(members, roster.removed)
+    return ConfState(tuple(sorted(voters)), tuple(sorted(learners))), MemberRegistry(members, roster.removed)
 
 
 def check_backend_durable(backend: IBackend, spec: str) -> None:
@@ -304,7 +304,7 @@ def check_backend_durable(backend: IBackend, spec: str) -> None:
         )
 
 
-def check_headroom(size_bytes: int, quota_bytes: int) -> None:
+def check_quota_headroom(size_bytes: int, quota_bytes: int) -> None:
     """
     Raise `MemberError` unless a converted database leaves a tenth of the quota free.
 
@@ -340,7 +340,7 @@ def copy_bbolt_to_backend(
     return backend
 
 
-def verify_copy_checksum(expected: Checksum, view: IReadTransaction) -> None:
+def verify_copy_checksum(expected: DatabaseChecksum, view: IReadTransaction) -> None:
     """Raise `MemberError` unless a backend holds the records of the bbolt file that has this checksum."""
     actual = checksum(view.buckets(), lambda bucket: view.range(bucket, b"", None))
     if actual != expected:
@@ -351,11 +351,13 @@ def verify_copy_checksum(expected: Checksum, view: IReadTransaction) -> None:
         )
 
 
-def checksum(buckets: Iterable[bytes], pairs: Callable[[bytes], Iterable[tuple[bytes, bytes]]]) -> Checksum:
+def checksum(
+    buckets: Iterable[bytes], pairs: Callable[[bytes], Iterable[tuple[bytes, bytes]]]
+) -> DatabaseChecksum:
     """Hash the records that ``pairs`` returns for each bucket."""
     crc = size = 0
     for bucket in sorted(buckets):
         for key, value in pairs(bucket):
             crc = crc32c(value, crc32c(bucket + key, crc))
             size += len(key) + len(value)
-    return Checksum(crc, size)
+    return DatabaseChecksum(crc, size)

@@ -43,7 +43,7 @@ def with_free_ports(config: Config) -> tuple[Config, list[socket.socket]]:
     if not allocated_urls:
         return config, reserved_sockets
 
-    def advertised(url: str) -> str:
+    def with_chosen_port(url: str) -> str:
         if url in allocated_urls:
             return allocated_urls[url]
         needs_port = not address(url).port and not address(url).path
@@ -52,7 +52,7 @@ def with_free_ports(config: Config) -> tuple[Config, list[socket.socket]]:
     return dataclasses.replace(
         config,
         listen_client_urls=_sorted_unique(allocated_urls.get(url, url) for url in config.listen_client_urls),
-        advertise_client_urls=_sorted_unique(advertised(url) for url in config.advertise_client_urls),
+        advertise_client_urls=_sorted_unique(with_chosen_port(url) for url in config.advertise_client_urls),
     ), reserved_sockets
 
 

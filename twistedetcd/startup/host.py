@@ -52,8 +52,8 @@ class HostEnvironment:
     on_failure: Callable[[Failure], None]
     """Called if the member stops because of an error."""
     join_info: JoinInfo | None = None
-    """The member's identity in the cluster that it joins; see `twistedetcd.startup.disk.must_join`."""
-    replacement: Callable[[str], ReplacementStore] | None = None
+    """The member's identity in the cluster it joins; see `twistedetcd.startup.disk.must_join_cluster`."""
+    create_replacement_store: Callable[[str], ReplacementStore] | None = None
     """Creates a replacement for the backend in a directory, for defragmentation."""
     run_in_hasher: RunInThread = execute
     """Runs CPU-intensive password hashing."""

@@ -29,7 +29,7 @@ from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import IFiles
 from twistedetcd.protocols.http1.client import HTTPRequestError, HTTPResponse
 from twistedetcd.startup.advertising import needs_advertise_address
-from twistedetcd.startup.disk import is_new
+from twistedetcd.startup.disk import is_first_start
 from twistedetcd.startup.initial_cluster import (
     JoinInfo,
     check_not_bootstrapped,
@@ -44,11 +44,11 @@ Timeout for optional peer queries, since a proxy may accept connections for a me
 A distant member needs two seconds: four round trips of half a second for TCP, TLS and HTTP.
 """
 CLUSTER_ID_HEADER = "x-etcd-cluster-id"
-MEMBERS_MAX = 1000
+RESPONSE_MEMBERS_MAX = 1000
 """Maximum number of members accepted in a peer's ``/members`` response."""
 _log = Logger()
 
-_T = TypeVar("_T")
+_QueryResult = TypeVar("_QueryResult")
 HTTPGetFunction = Callable[[str], Coroutine[Any, Any, HTTPResponse]]
 """Performs an HTTP GET of a URL; raises `HTTPRequestError` on failure."""
 
@@ -57,7 +57,7 @@ def needs_discovery_or_peers(config: Config, files: IFiles) -> bool:
     """Return whether a member is new and needs peer queries, discovery or address detection to start."""
     joins, others = config.initial_cluster_state == "existing", len(config.initial_cluster) > 1
     discovers = bool(config.discovery_srv or config.discovery_token)
-    return (joins or others or discovers or needs_advertise_address(config)) and is_new(config, files)
+    return (joins or others or discovers or needs_advertise_address(config)) and is_first_start(config, files)
 
 
 async def prepare_first_start(config: Config, get: HTTPGetFunction, clock: IReactorTime) -> JoinInfo | None:
@@ -155,7 +155,9 @@ async def _run_concurrently(coroutines: Sequence[Coroutine[Any, Any, None]]) -> 
             task.cancel()
 
 
-async def _first_response(urls: Sequence[str], query: Callable[[str], Coroutine[Any, Any, _T]]) -> _T:
+async def _first_response(
+    urls: Sequence[str], query: Callable[[str], Coroutine[Any, Any, _QueryResult]]
+) -> _QueryResult:
     """
     Query several URLs concurrently and return the first successful response.
 
@@ -192,8 +194,10 @@ def _parse_members(response: HTTPResponse) -> tuple[list[Member], int]:
         cluster_id = int(response.headers.get(CLUSTER_ID_HEADER, ""), 16)
     except (ValueError, TypeError, RecursionError) as error:
         raise HTTPRequestError(f"the /members response is not a list of members: {error!a}") from error
-    if not 0 < len(members) <= MEMBERS_MAX:
-        raise HTTPRequestError(f"the /members response lists {len(members)} members, not 1 to {MEMBERS_MAX}")
+    if not 0 < len(members) <= RESPONSE_MEMBERS_MAX:
+        raise HTTPRequestError(
+            f"the /members response lists {len(members)} members, not 1 to {RESPONSE_MEMBERS_MAX}"
+        )
     return members, cluster_id
 
 

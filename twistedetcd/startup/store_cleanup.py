@@ -43,7 +43,7 @@ def remove_inactive_stores(directory: StoreDirectory) -> None:
         return
     set_stray_database_aside(directory)
     if others := _inactive_stores(directory, location):
-        directory.write_marker(location)  # rewritten because its last fsync may have failed
+        directory.write_backend_marker(location)  # rewritten because its last fsync may have failed
         remove_paths_logging_errors(others)
 
 
@@ -56,7 +56,7 @@ def remove_stores(directory: StoreDirectory) -> None:
             remove_gradually(path)
         directory.files.remove(directory.child(f"{DATABASE_FILE}-lock"))
         directory.sync()
-        directory.write_marker(None)
+        directory.write_backend_marker(None)
 
 
 def set_stray_database_aside(directory: StoreDirectory) -> None:

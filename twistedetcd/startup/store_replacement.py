@@ -16,7 +16,7 @@ from threading import current_thread, main_thread
 from twistedetcd.backends.lmdb import LMDB_FILE, LMDBBackend
 from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import MemberError, StoreInDoubtError
-from twistedetcd.files.space import require_free_space, reserve_bytes_for
+from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
 from twistedetcd.files.store_directory import (
     DATABASE_FILE,
     StoreDirectory,
@@ -39,7 +39,7 @@ from twistedetcd.startup.store_detection import (
     read_store_marker,
 )
 
-_subdirectory_numbers = count(1)
+_subdirectory_number_counter = count(1)
 
 
 class ReplacementStore:
@@ -59,7 +59,7 @@ class ReplacementStore:
         self._will_rename_to_db = self._backend_factory.name == "lmdb" and not is_old_layout
         if self._will_rename_to_db and not old_number:
             # The active store may still be open under the path at which it was created.
-            self._subdirectory = subdirectory_name(next(_subdirectory_numbers))
+            self._subdirectory = subdirectory_name(next(_subdirectory_number_counter))
         self._new_backend: IBackend | None = None
         self._is_durable = getattr(self._backend_factory, "durable", True)
         self._is_swap_outcome_unknown = False
@@ -73,7 +73,7 @@ class ReplacementStore:
                 self._directory.path,
                 size,
                 "copy the database",
-                reserve_bytes_for(store_bytes),
+                free_space_reserve_bytes(store_bytes),
             )
 
     def open(self) -> IBackend:
@@ -100,10 +100,12 @@ class ReplacementStore:
         # The marker must not outlive the names that it leads to, and a backend need not sync them.
         self._directory.sync_subdirectory(self._directory.child(self._subdirectory))
         try:
-            self._directory.write_marker(StoreLocation(self._backend_factory.name, self._subdirectory))
+            self._directory.write_backend_marker(
+                StoreLocation(self._backend_factory.name, self._subdirectory)
+            )
         except BaseException as error:
             try:
-                self._directory.write_marker(self._old_store)
+                self._directory.write_backend_marker(self._old_store)
             except OSError:
                 self._is_swap_outcome_unknown = True
                 raise StoreInDoubtError(
@@ -123,7 +125,7 @@ class ReplacementStore:
         try:
             self._directory.sync()
             if self._old_store != StoreLocation("lmdb"):
-                self._directory.write_marker(StoreLocation("lmdb"))
+                self._directory.write_backend_marker(StoreLocation("lmdb"))
         except OSError as error:
             self._is_swap_outcome_unknown = True
             raise StoreInDoubtError(
@@ -200,16 +202,16 @@ def activate_staged_store(directory: StoreDirectory) -> None:
             f"{staging.path} holds no converted store"
         )
     if location.name == "lmdb":
-        directory.write_marker(location)
-        directory.rename_to_entry(staging.database, DATABASE_FILE)
+        directory.write_backend_marker(location)
+        directory.rename_into_directory(staging.database, DATABASE_FILE)
     else:
-        directory.write_marker(StoreLocation(location.name, subdirectory_name(1)))
-        directory.rename_to_entry(staging.path, subdirectory_name(1))
+        directory.write_backend_marker(StoreLocation(location.name, subdirectory_name(1)))
+        directory.rename_into_directory(staging.path, subdirectory_name(1))
 
 
 def activate_staged_etcd_database(directory: StoreDirectory) -> None:
     """Replace the active store with the synced bbolt file ``directory.staged_database``."""
     remove_inactive_stores(directory)
-    directory.write_marker(read_store_marker(directory))
-    directory.rename_to_entry(directory.staged_database, DATABASE_FILE)
-    directory.write_marker(StoreLocation(ETCD_STORE_NAME))
+    directory.write_backend_marker(read_store_marker(directory))
+    directory.rename_into_directory(directory.staged_database, DATABASE_FILE)
+    directory.write_backend_marker(StoreLocation(ETCD_STORE_NAME))

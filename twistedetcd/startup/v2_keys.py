@@ -12,7 +12,7 @@ from twistedetcd.apply.etcd_entries import is_bare_v2_request
 from twistedetcd.pb.etcdserver_pb2 import Request
 from twistedetcd.raft.types import Entry, Snapshot
 
-_KEY_PREFIX = "/1/"  # The membership is under /0, and v2 users and roles are under /2.
+_V2_USER_KEY_PREFIX = "/1/"  # The membership is under /0, and v2 users and roles are under /2.
 
 
 def is_v2_request(entry: Entry) -> bool:
@@ -44,7 +44,9 @@ def v2_keys(snapshot: Snapshot, entries: Iterable[Entry]) -> list[str]:
                     paths = {one for one in paths if not one.startswith(f"{path}/")}
     except (DecodeError, KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"malformed v2 data: {error!r}") from error
-    return sorted(path[len(_KEY_PREFIX) - 1 :] for path in paths if path.startswith(_KEY_PREFIX))
+    return sorted(
+        path[len(_V2_USER_KEY_PREFIX) - 1 :] for path in paths if path.startswith(_V2_USER_KEY_PREFIX)
+    )
 
 
 def _leaf_paths(node: Any) -> Iterator[str]:

@@ -207,18 +207,18 @@ class _DiscoveryRegistration:
         """Wait until a registration changes at or after ``revision``, or that revision is compacted."""
         changed: Deferred[object] = Deferred()
 
-        def settle(result: object) -> None:
+        def finish_waiting(result: object) -> None:
             if not changed.called:
                 changed.callback(result)  # a Failure runs the errbacks
 
-        def received(response: Any) -> None:
+        def on_watch_response(response: Any) -> None:
             if response.events or response.compact_revision:
-                settle(None)
+                finish_waiting(None)
             elif response.canceled:
-                settle(Failure(_watch_ended_error(response.cancel_reason)))
+                finish_waiting(Failure(_watch_ended_error(response.cancel_reason)))
 
-        watch = self._channel.open("/etcdserverpb.Watch/Watch", received)
-        watch.ended.addCallback(lambda _: Failure(_watch_ended_error("no reason"))).addBoth(settle)
+        watch = self._channel.open("/etcdserverpb.Watch/Watch", on_watch_response)
+        watch.ended.addCallback(lambda _: Failure(_watch_ended_error("no reason"))).addBoth(finish_waiting)
         start, end = self._members_key_range
         create = WatchCreateRequest(key=start, range_end=end, start_revision=revision)
         watch.send(WatchRequest(create_request=create), lasts=True)

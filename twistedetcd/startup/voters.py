@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from twistedetcd.cluster.legacytree import decode_membership
 from twistedetcd.cluster.member import Member
-from twistedetcd.cluster.roster import Roster
+from twistedetcd.cluster.roster import MemberRegistry
 from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import Batch
 from twistedetcd.raft.changebytes import decode_change
@@ -26,22 +26,22 @@ BucketRecordsReader = Callable[[bytes], Iterable[tuple[bytes, bytes]]]
 _ADD_CHANGE_TYPES = (ConfChangeType.ADD_NODE, ConfChangeType.ADD_LEARNER_NODE)
 
 
-def conf_state_of_roster(roster: Roster) -> ConfState:
+def conf_state_from_membership(roster: MemberRegistry) -> ConfState:
     """Return the raft configuration that a membership requires."""
     return ConfState(tuple(one.id for one in roster.voters), tuple(one.id for one in roster.learners))
 
 
-def configuration_matches_roster(configuration: ConfState, roster: Roster) -> bool:
+def conf_state_matches_membership(configuration: ConfState, roster: MemberRegistry) -> bool:
     """Return whether a raft configuration has exactly the voters and learners of a membership."""
     voters, learners = tuple(sorted(configuration.voters)), tuple(sorted(configuration.learners))
-    return configuration._replace(voters=voters, learners=learners) == conf_state_of_roster(roster)
+    return configuration._replace(voters=voters, learners=learners) == conf_state_from_membership(roster)
 
 
-def describe_mismatch(configuration: ConfState, roster: Roster) -> str:
+def describe_conf_state_mismatch(configuration: ConfState, roster: MemberRegistry) -> str:
     """Describe both sides of a mismatch, for a message."""
     return (
         f"raft has {_format_ids(configuration)}, "
-        f"but the member list has {_format_ids(conf_state_of_roster(roster))}"
+        f"but the member list has {_format_ids(conf_state_from_membership(roster))}"
     )
 
 
@@ -51,7 +51,11 @@ def _format_ids(configuration: ConfState) -> str:
 
 
 def check_conf_state_repairable(
-    configuration: ConfState, roster: Roster, snapshot: Snapshot, applied: Sequence[Entry], directory: str
+    configuration: ConfState,
+    roster: MemberRegistry,
+    snapshot: Snapshot,
+    applied: Sequence[Entry],
+    directory: str,
 ) -> None:
     """
     Check that a wrong raft configuration can safely be replaced with that of the membership.
@@ -84,7 +88,7 @@ def check_conf_state_repairable(
     Raises:
         MemberError: The repair is not provably safe.
     """
-    required = conf_state_of_roster(roster)
+    required = conf_state_from_membership(roster)
     configured, voters = set(configuration.voters), set(required.voters)
     foreign = configured - voters
     at_risk = min(len(voters & configured), len(voters - configured)) + len(roster.removed)
@@ -92,7 +96,7 @@ def check_conf_state_repairable(
     if configured == voters or (voters and is_stale and at_risk <= len(foreign)):
         return
     raise MemberError(
-        f"the data in {directory} is inconsistent: {describe_mismatch(configuration, roster)}, "
+        f"the data in {directory} is inconsistent: {describe_conf_state_mismatch(configuration, roster)}, "
         "so it may hold writes that no quorum has. "
         "If the other members are healthy, remove this member and add it again "
         "with an empty data directory; `twistedetcdutl export` saves its keys first. To continue from this "
@@ -107,19 +111,19 @@ def _ever_added_ids(snapshot: Snapshot, entries: Sequence[Entry]) -> set[int]:
     return added | {one.id for one in membership_in_snapshot(snapshot).members}
 
 
-def membership_in_snapshot(snapshot: Snapshot, learners_max: int = 0) -> Roster:
+def membership_in_snapshot(snapshot: Snapshot, learners_max: int = 0) -> MemberRegistry:
     """Return the membership in a raft snapshot, if it has one; raise `ValueError` if that is malformed."""
     members, removed, _ = decode_membership(snapshot.data) if snapshot.data else ([], [], "")
-    return Roster(members, removed, learners_max)
+    return MemberRegistry(members, removed, learners_max)
 
 
-def stored_membership(pairs: BucketRecordsReader) -> Roster:
+def stored_membership(pairs: BucketRecordsReader) -> MemberRegistry:
     """Return the membership in a database's buckets; raise `ValueError` if it is malformed."""
     members = [Member.from_json(data) for _, data in pairs(MEMBERS)]
-    return Roster(members, [int(key, 16) for key, _ in pairs(MEMBERS_REMOVED)])
+    return MemberRegistry(members, [int(key, 16) for key, _ in pairs(MEMBERS_REMOVED)])
 
 
-def membership_records(roster: Roster, pairs: BucketRecordsReader) -> Batch:
+def membership_records(roster: MemberRegistry, pairs: BucketRecordsReader) -> Batch:
     """Return the batch that replaces a database's membership with ``roster``."""
     members: dict[bytes, bytes | None] = {key: None for key, _ in pairs(MEMBERS)}
     removed: dict[bytes, bytes | None] = {key: None for key, _ in pairs(MEMBERS_REMOVED)}
@@ -129,7 +133,7 @@ def membership_records(roster: Roster, pairs: BucketRecordsReader) -> Batch:
     }
 
 
-def snapshot_corrections(snapshot: Snapshot, pairs: BucketRecordsReader) -> Batch:
+def snapshot_membership_repairs(snapshot: Snapshot, pairs: BucketRecordsReader) -> Batch:
     """
     Return the batch that makes a received database agree with the raft snapshot that came with it.
 
@@ -139,8 +143,8 @@ def snapshot_corrections(snapshot: Snapshot, pairs: BucketRecordsReader) -> Batc
         ValueError: A membership is malformed.
     """
     position = {META: raft_position_records(snapshot.index, snapshot.term, snapshot.conf_state)}
-    if not configuration_matches_roster(snapshot.conf_state, stored_membership(pairs)):
+    if not conf_state_matches_membership(snapshot.conf_state, stored_membership(pairs)):
         roster = membership_in_snapshot(snapshot)
-        if configuration_matches_roster(snapshot.conf_state, roster):
+        if conf_state_matches_membership(snapshot.conf_state, roster):
             return {**position, **membership_records(roster, pairs)}
     return position

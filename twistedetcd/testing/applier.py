@@ -39,9 +39,9 @@ from twistedetcd.pb.rpc_pb2 import (
 from twistedetcd.raft.types import Entry
 
 if TYPE_CHECKING:
-    from twisted.trial.unittest import SynchronousTestCase as _Case
+    from twisted.trial.unittest import SynchronousTestCase as _TestCaseBase
 else:
-    _Case = object  # keeps trial from collecting the suite itself
+    _TestCaseBase = object  # keeps trial from collecting the suite itself
 
 INTERNAL_REQUEST_KINDS = frozenset(
     {
@@ -92,7 +92,7 @@ def requests_of_all_kinds() -> list[Request]:
     ]
 
 
-class ApplierKit(_Case):
+class ApplierKit(_TestCaseBase):
     """Test case mixin that verifies an `IApplier` implementation."""
 
     def make(self, following: IApplier) -> IApplier:

@@ -28,17 +28,17 @@ from twistedetcd.errors import BackendError
 from twistedetcd.interfaces import IBackend, IBackendFactory, IReadTransaction
 
 if TYPE_CHECKING:
-    from twisted.trial.unittest import SynchronousTestCase as _Case
+    from twisted.trial.unittest import SynchronousTestCase as _TestCaseBase
 else:
-    _Case = object  # keeps trial from collecting the mixin as a test case
+    _TestCaseBase = object  # keeps trial from collecting the mixin as a test case
 
-Pairs = list[tuple[bytes, bytes]]
+KeyValuePairs = list[tuple[bytes, bytes]]
 BUCKET = b"key"
 KEY_BYTES_MAX = 500
 _MULTI_CHUNK_KEY_COUNT = 2500  # more keys than a backend reads in one chunk
 
 
-class BackendKit(_Case):
+class BackendKit(_TestCaseBase):
     """
     A test mixin that checks a storage backend against the `IBackend` contract.
 
@@ -96,7 +96,7 @@ class BackendKit(_Case):
             {BUCKET: {key.encode(): None if value is None else value.encode() for key, value in keys.items()}}
         )
 
-    def content(self, view: IReadTransaction | None = None, bucket: bytes = BUCKET) -> Pairs:
+    def content(self, view: IReadTransaction | None = None, bucket: bytes = BUCKET) -> KeyValuePairs:
         """Return all pairs in a bucket, read from ``view`` or from a new read transaction."""
         if view is not None:
             return list(view.range(bucket, b"", None))
@@ -343,14 +343,14 @@ class BackendKit(_Case):
         """A batch written in another thread becomes visible atomically across buckets."""
         steps = 40
 
-        def work() -> None:
+        def write_batches() -> None:
             for step in range(1, steps + 1):
                 number = b"%d" % step
                 self.backend.write(
                     {bucket: {b"k": number, number: b""} for bucket in (b"one", b"two", b"t%d" % (step % 9))}
                 )
 
-        writer = Thread(target=work)
+        writer = Thread(target=write_batches)
         writer.start()
         view = self.view()
         number, finished = 0, False
@@ -376,7 +376,7 @@ class BackendKit(_Case):
         names = [b"%d" % number for number in range(40)]
         buckets = [b"a", b"b"]
         model: dict[bytes, dict[bytes, bytes]] = {bucket: {} for bucket in buckets}
-        views: list[tuple[IReadTransaction, dict[bytes, Pairs]]] = []
+        views: list[tuple[IReadTransaction, dict[bytes, KeyValuePairs]]] = []
         for step in range(60):
             batch = {
                 bucket: {

@@ -44,9 +44,9 @@ from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.calls import Method, ServerCall
 
 if TYPE_CHECKING:
-    from twisted.trial.unittest import SynchronousTestCase as _Case
+    from twisted.trial.unittest import SynchronousTestCase as _TestCaseBase
 else:
-    _Case = object  # keeps trial from collecting the suite itself
+    _TestCaseBase = object  # keeps trial from collecting the suite itself
 
 RANGE_PATH, PUT_PATH, WATCH_PATH = (
     "/etcdserverpb.KV/Range",
@@ -99,7 +99,7 @@ class Served:
         self.on_writable()
 
 
-class ChannelKit(_Case):
+class ChannelKit(_TestCaseBase):
     """
     Test case mixin that verifies an `IChannel` implementation.
 
@@ -274,11 +274,11 @@ class ChannelKit(_Case):
         """Cancelling a stream, even from its response callback, must end it and stop further responses."""
         responses: list[Any] = []
 
-        def take(response: Any) -> None:
+        def on_response(response: Any) -> None:
             responses.append(response)
             call.ended.cancel()
 
-        call, served = self.watch(take)
+        call, served = self.watch(on_response)
         for _ in range(2):
             served.call.send(WatchResponse().SerializeToString())
         self.failed(call.ended, CancelledError)
@@ -288,10 +288,10 @@ class ChannelKit(_Case):
     def test_application_fails(self) -> None:
         """An exception in the response callback must end that call only."""
 
-        def take(response: Any) -> None:
+        def on_response(response: Any) -> None:
             raise ZeroDivisionError
 
-        call, served = self.watch(take)
+        call, served = self.watch(on_response)
         other = self.channel.call(RANGE_PATH, RangeRequest())
         self.arrived(2).call.reply(b"")
         served.call.send(WatchResponse().SerializeToString())
@@ -305,7 +305,7 @@ class ChannelKit(_Case):
         call, served = self.watch(lambda response: responses.append(response.watch_id))
         sent = 0
 
-        def flood() -> None:
+        def send_flood_responses() -> None:
             nonlocal sent
             while sent * CHUNK_BYTES < FLOOD_BYTES:
                 sent += 1
@@ -313,9 +313,9 @@ class ChannelKit(_Case):
                 if served.call.send(response.SerializeToString()):
                     return  # the send buffer is full
 
-        served.on_writable = flood
+        served.on_writable = send_flood_responses
         call.pause()
-        flood()
+        send_flood_responses()
         self.advance(1.0)
         self.assertLess(sent * CHUNK_BYTES, FLOOD_BYTES)
         call.resume()

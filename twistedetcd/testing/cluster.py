@@ -40,7 +40,7 @@ from twistedetcd.testing.simulation.machine import Machine
 from twistedetcd.testing.simulation.process import MemberProcess
 from twistedetcd.testing.simulation.world import World
 
-T = TypeVar("T")
+ResultT = TypeVar("ResultT")
 APPLICATION = "application"
 """The name that stands for the clients in a side passed to `SimulatedCluster.partition`."""
 START_TIMEOUT_SECONDS = 60.0
@@ -112,8 +112,8 @@ class SimulatedCluster:
         self.clock.advance(seconds)
 
     def result(
-        self, doing: Deferred[T] | Coroutine[Any, Any, T], seconds: float = RESULT_TIMEOUT_SECONDS
-    ) -> T:
+        self, doing: Deferred[ResultT] | Coroutine[Any, Any, ResultT], seconds: float = RESULT_TIMEOUT_SECONDS
+    ) -> ResultT:
         """
         Advance time until an operation completes, then return its result or raise its exception.
 
@@ -128,7 +128,7 @@ class SimulatedCluster:
             raise AssertionError(f"the operation did not complete within {seconds:g} s")
         if isinstance(outcome[0], Failure):
             outcome[0].raiseException()
-        result: T = outcome[0]
+        result: ResultT = outcome[0]
         return result
 
     # Fault injection.
@@ -149,14 +149,14 @@ class SimulatedCluster:
 
     def crash(self, name: str) -> None:
         """Simulate a power failure on a member, which stays down until `start` or `heal`."""
-        self._machine_named(name).held = True
+        self._machine_named(name).is_restart_disabled = True
         self._machine_named(name).crash()
 
     def start(self, name: str) -> None:
         """Start a member that is down."""
         machine = self._machine_named(name)
-        machine.held = False
-        if machine.life is None:
+        machine.is_restart_disabled = False
+        if machine.process is None:
             machine.start()
 
     def pause(self, name: str) -> None:
@@ -208,7 +208,7 @@ class SimulatedCluster:
         for client in self._clients:
             self.result(client.close())
         for machine in self._machines.values():
-            machine.held = True
+            machine.is_restart_disabled = True
             machine.crash()
         assert not self.world.problems, "\n".join(self.world.problems)
 
@@ -277,26 +277,26 @@ class _ClientListener(Factory):
     @property
     def is_open(self) -> bool:
         """Whether the machine's member is serving clients."""
-        return self._machine.serves
+        return self._machine.is_serving
 
     def buildProtocol(self, addr: Any) -> Any:
-        life = self._machine.life
-        if life is None or not life.serves or life.assembly is None:
+        process = self._machine.process
+        if process is None or not process.is_serving or process.assembly is None:
             return None
-        if life is not self._process:
-            self._process = life
+        if process is not self._process:
+            self._process = process
             ping_min_seconds = self._machine.config.grpc_keepalive_min_time_seconds
             self._port_factory = ClientPortFactory(
-                life.clock,
-                life.assembly.turn,
-                life.assembly.methods,
+                process.clock,
+                process.assembly.turn,
+                process.assembly.methods,
                 terms=parse_call_metadata,
-                counters=CallCounters(traffic_of=life.assembly.clients.traffic_of),
+                counters=CallCounters(traffic_of=process.assembly.client_traffic.traffic_of),
                 keepalive=KeepalivePolicy(ping_min_seconds=ping_min_seconds),
             )
-            life.clock.soon(self._port_factory.doStart)
+            process.clock.soon(self._port_factory.doStart)
         assert self._port_factory is not None, "the factory is created for each new process"
-        return _ServerConnection(life, self._port_factory.buildProtocol(addr))
+        return _ServerConnection(process, self._port_factory.buildProtocol(addr))
 
 
 class _ServerConnection(Protocol):
@@ -304,8 +304,8 @@ class _ServerConnection(Protocol):
 
     transport: Any
 
-    def __init__(self, life: MemberProcess, protocol: Any) -> None:
-        self._process = life
+    def __init__(self, process: MemberProcess, protocol: Any) -> None:
+        self._process = process
         self._protocol = protocol
 
     def connectionMade(self) -> None:

@@ -13,19 +13,21 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 
 from twistedetcd.util.varint import varint
 
-M = TypeVar("M", bound=Message)
+MessageT = TypeVar("MessageT", bound=Message)
 
 BOUNDARY_LENGTHS = (0, 1, 2, *(2**bits + offset for bits in (7, 8, 14, 15, 21) for offset in (-1, 0, 1)))
 """Lengths on both sides of each varint boundary, up to 2 MiB."""
 BOUNDARY_NUMBERS = (0, 1, 2, 2**64 - 1, *(2**bits + offset for bits in range(7, 64, 7) for offset in (-1, 0)))
 """Unsigned numbers on both sides of each varint boundary."""
 
-_WIRE_TYPE_VARINT, _WIRE_TYPE_FIXED64, _WIRE_TYPE_DELIMITED, _FIXED32 = 0, 1, 2, 5
+_WIRE_TYPE_VARINT, _WIRE_TYPE_FIXED64, _WIRE_TYPE_DELIMITED, _WIRE_TYPE_FIXED32 = 0, 1, 2, 5
 _UNKNOWN_FIELD_NUMBERS = (15, 77, 3000)
 _SAMPLE_STRINGS = ("", "root", "a", "é", "\0", "3.5", "http://10.0.0.9:2380", "http://[", "{}", "n" * 600)
 
 
-def random_message(random: Random, message_class: type[M], bytes_max: int = 300, depth: int = 4) -> M:
+def random_message(
+    random: Random, message_class: type[MessageT], bytes_max: int = 300, depth: int = 4
+) -> MessageT:
     """
     Return a message whose fields are random, with a preference for boundary values.
 
@@ -90,15 +92,15 @@ def noncanonical_encoding(random: Random, message: Message) -> bytes:
 
 
 def _encode_noncanonically(random: Random, data: bytes, descriptor: Any, probability: float) -> bytes:
-    def sometimes() -> bool:
+    def should_deviate() -> bool:
         return random.random() < probability
 
     def encode(number: int, value: int | bytes) -> bytes:
         if isinstance(value, int):
-            return padded_varint(number << 3, sometimes()) + padded_varint(value, sometimes())
+            return padded_varint(number << 3, should_deviate()) + padded_varint(value, should_deviate())
         return (
-            padded_varint(number << 3 | _WIRE_TYPE_DELIMITED, sometimes())
-            + padded_varint(len(value), sometimes())
+            padded_varint(number << 3 | _WIRE_TYPE_DELIMITED, should_deviate())
+            + padded_varint(len(value), should_deviate())
             + value
         )
 
@@ -112,18 +114,18 @@ def _encode_noncanonically(random: Random, data: bytes, descriptor: Any, probabi
         if known.message_type:
             value = _encode_noncanonically(random, value, known.message_type, probability)
         singular = not hasattr(getattr(defaults, known.name), "extend")
-        if singular and sometimes():
+        if singular and should_deviate():
             # The last occurrence of a scalar wins; occurrences of a message are merged.
             parts.append(encode(number, 1 if isinstance(value, int) else b"" if known.message_type else b"x"))
         parts.append(encode(number, value))
-        if singular and known.message_type and sometimes():
+        if singular and known.message_type and should_deviate():
             parts.append(encode(number, b""))
-        if singular and sometimes():
+        if singular and should_deviate():
             parts.append(_field_of_wrong_type(random, number, field.wire_type))
     groups = [b"".join(parts) for parts in by_number.values()]
-    if sometimes():
+    if should_deviate():
         groups.append(_field_of_wrong_type(random, random.choice(_UNKNOWN_FIELD_NUMBERS), None))
-    if sometimes():
+    if should_deviate():
         random.shuffle(groups)
     return b"".join(groups)
 
@@ -134,7 +136,7 @@ def _field_of_wrong_type(random: Random, number: int, excluded_type: int | None)
         _WIRE_TYPE_VARINT: b"\x01",
         _WIRE_TYPE_FIXED64: bytes(8),
         _WIRE_TYPE_DELIMITED: b"\x01x",
-        _FIXED32: bytes(4),
+        _WIRE_TYPE_FIXED32: bytes(4),
     }
     wire_type = random.choice([one for one in bodies if one != excluded_type])
     return varint(number << 3 | wire_type) + bodies[wire_type]

@@ -23,14 +23,14 @@ from zope.interface.verify import verifyObject
 from twistedetcd.interfaces import IFile, IFiles
 
 if TYPE_CHECKING:
-    from twisted.trial.unittest import SynchronousTestCase as _Case
+    from twisted.trial.unittest import SynchronousTestCase as _TestCaseBase
 else:
-    _Case = object  # keeps trial from collecting the suite itself
+    _TestCaseBase = object  # keeps trial from collecting the suite itself
 
 _LARGE_CHUNK = bytes(range(256)) * 1000  # larger than a sector, a page and a pipe buffer
 
 
-class FilesKit(_Case):
+class FilesKit(_TestCaseBase):
     """
     Test case mixin that verifies an `IFiles` implementation.
 

@@ -61,8 +61,8 @@ class OutgoingSnapshots:
         )
 
     def _on_transfer_ended(self, outgoing: _OutgoingTransfer, delivered: bool) -> None:
-        del self._transfers_by_peer[outgoing.member]
-        self._transport.clock.callLater(0, self._report_outcome, outgoing.member, delivered)
+        del self._transfers_by_peer[outgoing.recipient]
+        self._transport.clock.callLater(0, self._report_outcome, outgoing.recipient, delivered)
 
     def _report_outcome(self, member: int, delivered: bool) -> None:
         if self._transport.running:
@@ -71,7 +71,7 @@ class OutgoingSnapshots:
     def handle_packet(self, packet: Packet) -> None:
         """Dispatch a response from the receiving peer to its transfer."""
         outgoing = self._transfers_by_peer.get(packet.sender)
-        if outgoing is not None and outgoing.number == packet.number:
+        if outgoing is not None and outgoing.transfer_id == packet.number:
             outgoing.handle_packet(packet)
 
     def abort(self, member: int) -> None:
@@ -97,15 +97,15 @@ class _OutgoingTransfer:
         number: int,
         on_end: Callable[[_OutgoingTransfer, bool], None],
     ) -> None:
-        self.member = message.to
-        self.number = number
+        self.recipient = message.to
+        self.transfer_id = number
         self._transport = transport
         self._db_snapshot = image
         self._chunks: Iterator[bytes] | None = None
         self._on_end = on_end
         self._chunk_number = 0
         self._idle_timer = transport.clock.callLater(IDLE_TIMEOUT_SECONDS, self.end, False)
-        transport.send_packet(self.member, Lane.STREAM, "image begins", encode_message(message), number)
+        transport.send_packet(self.recipient, Lane.STREAM, "image begins", encode_message(message), number)
 
     def handle_packet(self, packet: Packet) -> None:
         """Handle the peer's response: a request for the next chunk, an acceptance or a rejection."""
@@ -113,8 +113,8 @@ class _OutgoingTransfer:
             self.end(False, notify=False)
         elif packet.kind == "image taken":
             self.end(True, notify=False)
-        elif packet.kind == "image wanted" and packet.part == self._chunk_number + 1:
-            self._chunk_number = packet.part
+        elif packet.kind == "image wanted" and packet.chunk_number == self._chunk_number + 1:
+            self._chunk_number = packet.chunk_number
             self._send_next_chunk()
 
     def _send_next_chunk(self) -> None:
@@ -133,7 +133,9 @@ class _OutgoingTransfer:
             self._send_packet("image part", chunk)
 
     def _send_packet(self, kind: str, body: bytes = b"") -> None:
-        self._transport.send_packet(self.member, Lane.STREAM, kind, body, self.number, self._chunk_number)
+        self._transport.send_packet(
+            self.recipient, Lane.STREAM, kind, body, self.transfer_id, self._chunk_number
+        )
 
     def end(self, delivered: bool, notify: bool = True) -> None:
         """End the transfer; with ``notify``, send an abort to the peer."""
@@ -170,7 +172,7 @@ class IncomingSnapshots:
             self._begin_transfer(packet)
         elif packet.kind in ("image part", "image ends", "image given up"):
             incoming = self._transfers_by_sender.get(packet.sender)
-            if incoming is not None and incoming.number == packet.number:
+            if incoming is not None and incoming.transfer_id == packet.number:
                 incoming.handle_packet(packet)
         else:
             return False
@@ -216,7 +218,7 @@ class _IncomingTransfer:
         on_end: Callable[[_IncomingTransfer], None],
     ) -> None:
         self.sender = packet.sender
-        self.number = packet.number
+        self.transfer_id = packet.number
         self._transport = transport
         self._sink = sink
         self._on_end = on_end
@@ -230,13 +232,13 @@ class _IncomingTransfer:
         self._send_packet("image wanted")
 
     def _send_packet(self, kind: str) -> None:
-        self._transport.send_packet(self.sender, Lane.STREAM, kind, b"", self.number, self._chunk_number)
+        self._transport.send_packet(self.sender, Lane.STREAM, kind, b"", self.transfer_id, self._chunk_number)
 
     def handle_packet(self, packet: Packet) -> None:
         """Handle a chunk, the end marker or an abort from the sender."""
         if packet.kind == "image given up":
             self.abort()
-        elif self._is_finishing or packet.part != self._chunk_number:
+        elif self._is_finishing or packet.chunk_number != self._chunk_number:
             return
         elif packet.kind == "image ends":
             self._is_finishing = True

@@ -20,21 +20,21 @@ class MemoryWAL:
     An in-memory `IWAL` that records its calls.
 
     Attributes:
-        saves: The arguments of each `save` call, in order.
+        save_calls: The arguments of each `save` call, in order.
         entries: The entries that a restart would read.
         hard_state: The most recently saved hard state.
         snapshots: The records of `save_snapshot`, in order.
-        released_to: The last index passed to `release_to`.
-        cuts: Number of `cut` calls.
+        released_index: The last index passed to `release_to`.
+        cut_count: Number of `cut` calls.
         closed: Whether `close` was called.
     """
 
     def __init__(self) -> None:
-        self.saves: list[tuple[HardState | None, tuple[Entry, ...]]] = []
+        self.save_calls: list[tuple[HardState | None, tuple[Entry, ...]]] = []
         self.entries: list[Entry] = []
         self.hard_state = HardState()
         self.snapshots: list[SnapshotRecord] = []
-        self.released_to = self.cuts = 0
+        self.released_index = self.cut_count = 0
         self.closed = False
         self._start_snapshot = SnapshotRecord(0, 0)
         self._written_bytes = 0
@@ -48,7 +48,7 @@ class MemoryWAL:
         """Store Raft entries and hard state in memory, completing synchronously."""
         if self.closed:
             return fail(WALClosedError("in-memory WAL is closed"))
-        self.saves.append((state, tuple(entries)))
+        self.save_calls.append((state, tuple(entries)))
         if entries:
             first = entries[0].index
             while self.entries and self.entries[-1].index >= first:
@@ -74,13 +74,13 @@ class MemoryWAL:
         """Record the index without discarding entries; see `IWAL.release_to`."""
         if self.closed:
             raise WALClosedError("in-memory WAL is closed")
-        self.released_to = index
+        self.released_index = index
 
     def cut(self) -> Deferred[None]:
         """Count the call without starting a segment; see `IWAL.cut`."""
         if self.closed:
             return fail(WALClosedError("in-memory WAL is closed"))
-        self.cuts += 1
+        self.cut_count += 1
         return succeed(None)
 
     def purge(self, keep: int) -> Deferred[int]:

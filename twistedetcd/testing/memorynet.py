@@ -35,13 +35,13 @@ class MemoryNetwork:
         clock: The clock that schedules all deliveries.
 
     Attributes:
-        resets: Whether cutting a link resets its connections; otherwise they silently stop delivering.
+        cut_resets_connections: Whether cutting a link resets its connections instead of silencing them.
         ends: Both ends of each connection.
     """
 
     def __init__(self, clock: SimulatedClock) -> None:
         self.clock = clock
-        self.resets = False
+        self.cut_resets_connections = False
         self.ends: list[MemoryTransport] = []
         self._listeners: dict[int, Any] = {}
         self._cut_pairs: set[frozenset[int]] = set()
@@ -66,7 +66,7 @@ class MemoryNetwork:
     def cut(self, one: int, other: int) -> None:
         self._cut_pairs.add(frozenset((one, other)))
         for end in list(self.ends):
-            if self.resets and self.is_cut(end):
+            if self.cut_resets_connections and self.is_cut(end):
                 end.lost(ConnectionAborted())
 
     def mend(self, one: int, other: int) -> None:
@@ -78,7 +78,7 @@ class MemoryNetwork:
     def stall(self, member: int) -> None:
         self._stalled_members.add(member)
 
-    def go_on(self, member: int) -> None:
+    def unstall(self, member: int) -> None:
         self._stalled_members.discard(member)
         for end in self.ends:
             end.schedule_delivery()
@@ -97,7 +97,7 @@ class MemoryNetwork:
         accepted = listener.buildProtocol(Address(f"{member:x}"))
         ours = factory.buildProtocol(Address(f"{to:x}"))
         one, other = MemoryTransport(self, member, to), MemoryTransport(self, to, member)
-        one.other, other.other = other, one
+        one.remote_end, other.remote_end = other, one
         self.ends += [one, other]
         one.protocol, other.protocol = ours, accepted
         if accepted is None:
@@ -152,10 +152,10 @@ class MemoryPort:
 class MemoryEndpoint:
     network: MemoryNetwork
     member: int
-    to: int
+    remote_member: int
 
     def connect(self, factory: Any) -> Deferred[IProtocol]:
-        return self.network.connect(self.member, self.to, factory)
+        return self.network.connect(self.member, self.remote_member, factory)
 
 
 @dataclass(eq=False)
@@ -165,25 +165,25 @@ class MemoryTransport:
     network: MemoryNetwork
     member: int
     remote_member: int
-    other: MemoryTransport = field(init=False)
+    remote_end: MemoryTransport = field(init=False)
     protocol: Any = None
     is_closed: bool = False
-    closing: bool = False
+    is_closing: bool = False
     producer: Any = None
     paused: bool = False
     send_buffer: bytearray = field(default_factory=bytearray)
     delivery_scheduled: bool = False
-    reading: bool = True
+    is_reading: bool = True
 
     def pauseProducing(self) -> None:
-        self.reading = False
+        self.is_reading = False
 
     def resumeProducing(self) -> None:
-        self.reading = True
-        self.other.schedule_delivery()
+        self.is_reading = True
+        self.remote_end.schedule_delivery()
 
     def write(self, data: bytes) -> None:
-        if self.is_closed or self.closing:
+        if self.is_closed or self.is_closing:
             return
         self.send_buffer += data
         if self.producer is not None and len(self.send_buffer) > BUFFER_BYTES and not self.paused:
@@ -196,25 +196,25 @@ class MemoryTransport:
 
     def schedule_delivery(self) -> None:
         """Schedule delivery of buffered data or of a pending close."""
-        if not (self.delivery_scheduled or self.is_closed) and (self.send_buffer or self.closing):
+        if not (self.delivery_scheduled or self.is_closed) and (self.send_buffer or self.is_closing):
             self.delivery_scheduled = True
             self.network.clock.callLater(LATENCY_SECONDS, self._deliver_buffered_data)
 
     def _deliver_buffered_data(self) -> None:
         self.delivery_scheduled = False
-        stalled = self.network.is_stalled(self.remote_member) or not self.other.reading
+        stalled = self.network.is_stalled(self.remote_member) or not self.remote_end.is_reading
         if self.is_closed or stalled or self.network.is_cut(self):
             return
         data = bytes(self.send_buffer[:BUFFER_BYTES])
         del self.send_buffer[: len(data)]
-        if data and not self.other.is_closed:
-            self.other.protocol.dataReceived(data)
+        if data and not self.remote_end.is_closed:
+            self.remote_end.protocol.dataReceived(data)
         if self.is_closed:
             return
         if not self.send_buffer and self.paused and self.producer is not None:
             self.paused = False
             self.producer.resumeProducing()
-        if self.closing and not self.send_buffer:
+        if self.is_closing and not self.send_buffer:
             self.lost(ConnectionDone())
             return
         self.schedule_delivery()
@@ -227,15 +227,19 @@ class MemoryTransport:
         self.producer = None
 
     def loseConnection(self) -> None:
-        self.closing = True
+        self.is_closing = True
         self.schedule_delivery()
 
     def abortConnection(self) -> None:
         self.network.clock.callLater(0, self.lost, ConnectionAborted())
 
     def lost(self, reason: Exception) -> None:
-        for end in (self, self.other):
-            cut_off = end is self.other and self.network.is_cut(self) and not self.network.resets
+        for end in (self, self.remote_end):
+            cut_off = (
+                end is self.remote_end
+                and self.network.is_cut(self)
+                and not self.network.cut_resets_connections
+            )
             if not end.is_closed and not cut_off:
                 end.is_closed = True
                 self.network.ends.remove(end)

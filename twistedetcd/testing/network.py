@@ -39,7 +39,7 @@ _NEVER_DUPLICATED_TYPES = frozenset({MessageType.PROP, MessageType.READ_INDEX, M
 
 
 @dataclass(frozen=True, slots=True)
-class Faults:
+class LinkFaults:
     """
     Latency, bandwidth and fault rates for one direction of a link.
 
@@ -73,28 +73,28 @@ class AttachedMember(Protocol):
         """Handle the closed connections of a peer that has stopped; runs on the local member's clock."""
 
 
-class Hold:
+class PacketHold:
     """Packets that are held back until they are released."""
 
     def __init__(self, network: SimulatedNetwork, wanted: Callable[[Packet], bool]) -> None:
         self._network = network
-        self.wanted = wanted
-        self.held: list[Packet] = []
+        self.packet_filter = wanted
+        self.held_packets: list[Packet] = []
 
     def release(self, count: int | None = None) -> None:
         """Forward the first ``count`` held packets (default: all); later matches are still held."""
-        count = len(self.held) if count is None else count
-        released, self.held = self.held[:count], self.held[count:]
+        count = len(self.held_packets) if count is None else count
+        released, self.held_packets = self.held_packets[:count], self.held_packets[count:]
         for packet in released:
-            self._network.carry(packet)
+            self._network.send_bypassing_holds(packet)
 
     def drop(self) -> None:
         """Discard the held packets."""
-        self.held.clear()
+        self.held_packets.clear()
 
     def end(self) -> None:
         """Stop holding back matching packets, and forward those held so far."""
-        self._network.holds.remove(self)
+        self._network.packet_holds.remove(self)
         self.release()
 
 
@@ -119,22 +119,22 @@ class SimulatedNetwork:
 
     Attributes:
         faults: Default faults for directions not configured with `set_faults`.
-        holds: Active holds; the first that matches a packet captures it.
+        packet_holds: Active holds; the first that matches a packet captures it.
         arrived: Number of delivered packets, by kind.
-        lookup_seconds: Simulated DNS delay: traffic to and from a member waits this long after it starts.
-        look: Tracing hook, called with each sent packet and its outcome.
+        dns_delay_seconds: Simulated DNS delay: traffic to and from a member waits this long after it starts.
+        packet_trace_hook: Tracing hook, called with each sent packet and its outcome.
     """
 
     def __init__(self, clock: SimulatedClock, random: Random) -> None:
         self.clock = clock
-        self.faults = Faults()
-        self.holds: list[Hold] = []
-        self.lookup_seconds = 0.0
-        self.look: Callable[[Packet, str], None] | None = None
+        self.faults = LinkFaults()
+        self.packet_holds: list[PacketHold] = []
+        self.dns_delay_seconds = 0.0
+        self.packet_trace_hook: Callable[[Packet, str], None] | None = None
         self.arrived = Counter[str]()
         self._random = random
         self._attached_members: dict[int, AttachedMember] = {}
-        self._faults_by_direction: dict[tuple[int, int], Faults] = {}
+        self._faults_by_direction: dict[tuple[int, int], LinkFaults] = {}
         self._blocked_directions: set[tuple[int, int]] = set()
         self._silent_until: dict[int, float] = {}
         """Time until which each member's outgoing packets are delayed."""
@@ -155,7 +155,7 @@ class SimulatedNetwork:
     def attach(self, member: int, end: AttachedMember) -> None:
         """Attach a member to the network so that it receives packets."""
         self._attached_members[member] = end
-        self._dns_resolved_at[member] = self.clock.seconds() + self.lookup_seconds
+        self._dns_resolved_at[member] = self.clock.seconds() + self.dns_delay_seconds
 
     def detach(self, member: int, end: AttachedMember) -> None:
         """
@@ -174,7 +174,7 @@ class SimulatedNetwork:
 
     # Fault injection.
 
-    def set_faults(self, sender: int, to: int, faults: Faults) -> None:
+    def set_faults(self, sender: int, to: int, faults: LinkFaults) -> None:
         """Set the faults for packets from ``sender`` to ``to``."""
         self._faults_by_direction[sender, to] = faults
 
@@ -208,24 +208,24 @@ class SimulatedNetwork:
         self._blocked_directions.clear()
         self._faults_by_direction.clear()
 
-    def hold(self, wanted: Callable[[Packet], bool]) -> Hold:
-        """Start holding back the packets that match the predicate ``wanted``."""
-        hold = Hold(self, wanted)
-        self.holds.append(hold)
+    def hold(self, wanted: Callable[[Packet], bool]) -> PacketHold:
+        """Start holding back the packets that match the predicate ``packet_filter``."""
+        hold = PacketHold(self, wanted)
+        self.packet_holds.append(hold)
         return hold
 
     # Delivery.
 
     def send(self, packet: Packet) -> bool:
         """Send a packet; return false if its lane is full."""
-        for hold in self.holds:
-            if hold.wanted(packet):
-                hold.held.append(packet)
+        for hold in self.packet_holds:
+            if hold.packet_filter(packet):
+                hold.held_packets.append(packet)
                 self._trace_packet(packet, "held")
                 return True
-        return self.carry(packet)
+        return self.send_bypassing_holds(packet)
 
-    def carry(self, packet: Packet) -> bool:
+    def send_bypassing_holds(self, packet: Packet) -> bool:
         """Send a packet, bypassing all holds; return false if its lane is full."""
         key = packet[:3]
         usage = self._lane_usage.get(key)
@@ -247,7 +247,7 @@ class SimulatedNetwork:
         return True
 
     def _schedule_arrival(
-        self, packet: Packet, usage: _LaneUsage, faults: Faults, extra_delay: float
+        self, packet: Packet, usage: _LaneUsage, faults: LinkFaults, extra_delay: float
     ) -> None:
         random = self._random
         min_latency, max_latency = faults.latency_seconds
@@ -299,8 +299,8 @@ class SimulatedNetwork:
             soon(end.clock, end.lost, to)
 
     def _trace_packet(self, packet: Packet, what: str) -> None:
-        if self.look is not None:
-            self.look(packet, what)
+        if self.packet_trace_hook is not None:
+            self.packet_trace_hook(packet, what)
 
 
 def _may_duplicate(packet: Packet) -> bool:

@@ -31,7 +31,7 @@ class Packet(NamedTuple):
         kind: The payload type; ``message`` for a Raft message.
         body: The payload.
         number: Identifies the peer RPC or snapshot transfer.
-        part: The chunk number within a snapshot transfer.
+        chunk_number: The chunk number within a snapshot transfer.
         cluster: The id of the sender's cluster.
     """
 
@@ -41,7 +41,7 @@ class Packet(NamedTuple):
     kind: str
     body: bytes = b""
     number: int = 0
-    part: int = 0
+    chunk_number: int = 0
     cluster: int = 0
 
     @property

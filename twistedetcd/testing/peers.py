@@ -13,7 +13,7 @@ from zope.interface import implementer
 
 from twistedetcd.errors import Code, EtcdError, MemberRemovedError, TimeoutError
 from twistedetcd.interfaces import IImage, IPeerTransport, IRaftReceiver
-from twistedetcd.raft.types import URGENT, Message, MessageType
+from twistedetcd.raft.types import URGENT_MESSAGE_TYPES, Message, MessageType
 from twistedetcd.testing.images import IncomingSnapshots, OutgoingSnapshots
 from twistedetcd.testing.packets import Lane, Packet
 from twistedetcd.wire import decode_message, encode_message
@@ -111,7 +111,7 @@ class SimulatedTransport:
         for message in messages:
             assert message.type is not MessageType.SNAP, "snapshots must be sent with send_snapshot"
             if message.to in self.peers or message.to in self._unknown_senders:
-                lane = Lane.URGENT if message.type in URGENT else Lane.BULK
+                lane = Lane.URGENT if message.type in URGENT_MESSAGE_TYPES else Lane.BULK
                 self.send_packet(message.to, lane, "message", encode_message(message))
 
     def send_snapshot(self, message: Message, image: IImage) -> None:

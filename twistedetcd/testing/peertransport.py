@@ -33,9 +33,9 @@ from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Snaps
 from twistedetcd.testing.receiver import FakeDBSnapshot, RecordingReceiver, RecordingSink
 
 if TYPE_CHECKING:
-    from twisted.trial.unittest import SynchronousTestCase as _Case
+    from twisted.trial.unittest import SynchronousTestCase as _TestCaseBase
 else:
-    _Case = object  # keeps trial from collecting the suite itself
+    _TestCaseBase = object  # keeps trial from collecting the suite itself
 
 ONE, TWO, THREE = 0x1111, 0xFFFF_FFFF_FFFF_2222, 0x3333
 CLUSTER_ID = 0xFFFF_0000_FFFF_0001
@@ -48,7 +48,7 @@ FLOOD_MESSAGE_COUNT = 10_000
 FLOOD_MESSAGE_BYTES = 4096
 
 
-class PeerTransportKit(_Case):
+class PeerTransportKit(_TestCaseBase):
     """
     Test case mixin that verifies an `IPeerTransport` implementation.
 
@@ -135,17 +135,19 @@ class PeerTransportKit(_Case):
         snapshot = Snapshot(7, 3, ConfState(voters=(ONE, TWO)))
         return Message(MessageType.SNAP, TWO, ONE, 3, snapshot=snapshot)
 
-    def send_snapshot(self, pieces: Sequence[bytes], half_way: Callable[[], object] = int) -> FakeDBSnapshot:
+    def send_snapshot(
+        self, pieces: Sequence[bytes], before_middle_chunk: Callable[[], object] = int
+    ) -> FakeDBSnapshot:
         """Start sending a database snapshot from transport ``one`` to transport ``two``."""
-        image = FakeDBSnapshot(pieces, half_way)
+        image = FakeDBSnapshot(pieces, before_middle_chunk)
         self.one.send_snapshot(self.snapshot(), image)
         return image
 
     def not_delivered(self, image: FakeDBSnapshot) -> None:
         """Assert that exactly one failed delivery is reported and that the snapshot is closed once."""
-        self.until(lambda: self.at_one.reports, "a report")
+        self.until(lambda: self.at_one.snapshot_reports, "a report")
         self.advance(1.0)
-        self.assertEqual([(TWO, False)], self.at_one.reports)
+        self.assertEqual([(TWO, False)], self.at_one.snapshot_reports)
         self.assertEqual(1, image.closed)
 
     # Messages.
@@ -165,7 +167,7 @@ class PeerTransportKit(_Case):
         self.until(lambda: len(self.at_two.messages) >= len(sent))
         self.advance(1.0)
         self.assertEqual(sent, self.at_two.messages)
-        self.assertTrue(0 < self.at_two.batches <= len(sent))
+        self.assertTrue(0 < self.at_two.batch_count <= len(sent))
         self.assertEqual([], self.at_one.lost)
 
     def test_every_field_travels(self) -> None:
@@ -268,8 +270,8 @@ class PeerTransportKit(_Case):
         self.at_two.on_message = refuse
         self.two.remove_peer(ONE)
         self.one.send([self.append(1)])
-        self.until(lambda: self.at_one.removals)
-        self.assertEqual(0, self.at_two.removals)
+        self.until(lambda: self.at_one.removal_notice_count)
+        self.assertEqual(0, self.at_two.removal_notice_count)
 
     def test_removed_while_away(self) -> None:
         """A member removed while offline must be notified when it connects, even if it sends nothing."""
@@ -279,8 +281,8 @@ class PeerTransportKit(_Case):
         self.at_one.removed_members.add(THREE)
         removed.add_peer(ONE, self.urls(ONE))
         removed.start(at_three)
-        self.until(lambda: at_three.removals)
-        self.assertEqual((0, 0), (self.at_one.removals, self.at_two.removals))
+        self.until(lambda: at_three.removal_notice_count)
+        self.assertEqual((0, 0), (self.at_one.removal_notice_count, self.at_two.removal_notice_count))
 
     def test_other_clusters(self) -> None:
         """Members of different clusters must not exchange messages."""
@@ -372,7 +374,9 @@ class PeerTransportKit(_Case):
 
     def test_answered(self) -> None:
         """Each RPC must reach the peer and get its own response."""
-        self.at_two.answers = lambda sender, kind, body: succeed(b"%x %s " % (sender, kind.encode()) + body)
+        self.at_two.peer_rpc_handler = lambda sender, kind, body: succeed(
+            b"%x %s " % (sender, kind.encode()) + body
+        )
         first, second = self.one.ask(TWO, "a", b"x", 5.0), self.one.ask(TWO, "b", b"\0" * 10, 5.0)
         self.assertEqual(b"1111 b " + b"\0" * 10, self.wait_for(second))
         self.assertEqual(b"1111 a x", self.wait_for(first))
@@ -380,7 +384,7 @@ class PeerTransportKit(_Case):
     def test_answered_later(self) -> None:
         """A slow RPC must not delay the responses to other RPCs."""
         late: Deferred[bytes] = Deferred()
-        self.at_two.answers = lambda sender, kind, body: late if kind == "slow" else succeed(b"")
+        self.at_two.peer_rpc_handler = lambda sender, kind, body: late if kind == "slow" else succeed(b"")
         slow = self.one.ask(TWO, "slow", b"", 50.0)
         self.wait_for(self.one.ask(TWO, "fast", b"", 5.0))
         self.assertNoResult(slow)
@@ -398,7 +402,7 @@ class PeerTransportKit(_Case):
                 raise error
             return later
 
-        self.at_two.answers = refuse
+        self.at_two.peer_rpc_handler = refuse
         now, then = self.one.ask(TWO, "now", b"", 5.0), self.one.ask(TWO, "later", b"", 5.0)
         later.errback(error)
         for rpc in (now, then):
@@ -408,7 +412,7 @@ class PeerTransportKit(_Case):
     def test_no_answer(self) -> None:
         """An RPC with no response must fail with `TimeoutError`; a late response is ignored."""
         late: Deferred[bytes] = Deferred()
-        self.at_two.answers = lambda sender, kind, body: late
+        self.at_two.peer_rpc_handler = lambda sender, kind, body: late
         rpc = self.one.ask(TWO, "word", b"", 2.0)
         self.advance(1.0)
         self.assertNoResult(rpc)
@@ -425,12 +429,12 @@ class PeerTransportKit(_Case):
         """A snapshot must arrive intact with its Raft message, and be reported to the sender once."""
         pieces = [bytes([number]) * 10_000 for number in range(30)]
         image = self.send_snapshot(pieces)
-        self.until(lambda: self.at_one.reports)
+        self.until(lambda: self.at_one.snapshot_reports)
         self.advance(1.0)
         [sink] = self.at_two.sinks
         self.assertEqual((self.snapshot(), b"".join(pieces)), (sink.message, sink.data))
         self.assertEqual(["finish"], sink.ends)
-        self.assertEqual([(TWO, True)], self.at_one.reports)
+        self.assertEqual([(TWO, True)], self.at_one.snapshot_reports)
         self.assertEqual(1, image.closed)
         self.assertEqual([], self.at_two.messages)
 
@@ -440,25 +444,25 @@ class PeerTransportKit(_Case):
         self.send_snapshot([b"x"])
         self.until(lambda: self.at_two.sinks and self.at_two.sinks[0].ends)
         self.advance(1.0)
-        self.assertEqual([], self.at_one.reports)
+        self.assertEqual([], self.at_one.snapshot_reports)
         done.callback(None)
-        self.until(lambda: self.at_one.reports)
-        self.assertEqual([(TWO, True)], self.at_one.reports)
+        self.until(lambda: self.at_one.snapshot_reports)
+        self.assertEqual([(TWO, True)], self.at_one.snapshot_reports)
 
     def test_messages_pass_a_snapshot(self) -> None:
         """Raft messages must not queue behind a snapshot transfer."""
         ended: list[list[str]] = []
         self.at_two.on_message = lambda message: ended.append(list(self.at_two.sinks[0].ends))
         self.send_snapshot([bytes(1000)] * 200, lambda: self.one.send([self.append(1)]))
-        self.until(lambda: self.at_one.reports)
+        self.until(lambda: self.at_one.snapshot_reports)
         self.assertEqual([[]], ended)
 
     def test_snapshot_refused(self) -> None:
         """A snapshot that the receiver refuses must be reported as not delivered."""
         for refusal in (EtcdError("no"), OSError(28, "full")):
-            self.at_two.refusal = refusal
+            self.at_two.snapshot_start_error = refusal
             self.not_delivered(self.send_snapshot([b"x"]))
-            self.at_one.reports.clear()
+            self.at_one.snapshot_reports.clear()
 
     def test_snapshot_of_no_use(self) -> None:
         """If `IImageSink.write` raises, the snapshot is not delivered; the sink must not be called again."""
@@ -493,8 +497,8 @@ class PeerTransportKit(_Case):
         self.reconnect(ONE, TWO)
         self.until(lambda: self.one.active_since(TWO) is not None)
         self.send_snapshot([b"again"])
-        self.until(lambda: len(self.at_one.reports) == 2)
-        self.assertEqual([(TWO, False), (TWO, True)], self.at_one.reports)
+        self.until(lambda: len(self.at_one.snapshot_reports) == 2)
+        self.assertEqual([(TWO, False), (TWO, True)], self.at_one.snapshot_reports)
         self.assertEqual(b"again", self.at_two.sinks[1].data)
 
     def test_snapshot_for_nobody_there(self) -> None:
@@ -506,14 +510,14 @@ class PeerTransportKit(_Case):
         """A snapshot for an unknown member must be reported as not delivered."""
         image = FakeDBSnapshot([b"x"])
         self.one.send_snapshot(self.snapshot()._replace(to=0x9999), image)
-        self.until(lambda: self.at_one.reports)
-        self.assertEqual(([(0x9999, False)], 1), (self.at_one.reports, image.closed))
+        self.until(lambda: self.at_one.snapshot_reports)
+        self.assertEqual(([(0x9999, False)], 1), (self.at_one.snapshot_reports, image.closed))
 
     # Stopping.
 
     def test_stop(self) -> None:
         """`IPeerTransport.stop` must fail pending RPCs, close snapshots and stop message delivery."""
-        self.at_two.answers = lambda sender, kind, body: Deferred()
+        self.at_two.peer_rpc_handler = lambda sender, kind, body: Deferred()
         self.at_two.finished = Deferred()
         rpc = self.one.ask(TWO, "word", b"", 1000.0)
         image = self.send_snapshot([b"x"])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from twistedetcd.raft.describe import message_type_name
-from twistedetcd.raft.roles import HANDLERS, Handler
+from twistedetcd.raft.roles import MESSAGE_HANDLERS_BY_ROLE, MessageHandler
 from twistedetcd.raft.types import MessageType, Role
 
 _RAFT_ROLE_COLUMNS = (Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE, Role.LEADER)
@@ -14,7 +14,7 @@ def table() -> str:
     headings = ["Message", *(role.name.replace("_", "-").capitalize() for role in _RAFT_ROLE_COLUMNS)]
     rows = [headings, ["---"] * len(headings)]
     for kind in MessageType:
-        handlers = [HANDLERS[role].get(kind) for role in _RAFT_ROLE_COLUMNS]
+        handlers = [MESSAGE_HANDLERS_BY_ROLE[role].get(kind) for role in _RAFT_ROLE_COLUMNS]
         if any(handlers):
             rows.append([message_type_name(kind), *map(_format_handler, handlers)])
     return "".join("| " + " | ".join(row) + " |\n" for row in rows)
@@ -25,11 +25,11 @@ def unheard() -> list[str]:
     return [
         message_type_name(kind)
         for kind in MessageType
-        if not any(kind in handlers for handlers in HANDLERS.values())
+        if not any(kind in handlers for handlers in MESSAGE_HANDLERS_BY_ROLE.values())
     ]
 
 
-def _format_handler(handler: Handler | None) -> str:
+def _format_handler(handler: MessageHandler | None) -> str:
     """Format a handler as ``module.function``, starred if it ignores senders outside the configuration."""
     if handler is None:
         return ""

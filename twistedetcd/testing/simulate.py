@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from math import nan
 
-from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, kinds
+from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, parse_fault_kinds
 from twistedetcd.testing.simulation.run import DEFAULT_DURATION_SECONDS, SimulationResult, run
 
 DEFAULT_TRANSCRIPT_LINES = 200
@@ -49,7 +49,7 @@ def parser() -> argparse.ArgumentParser:
     )
     options.add_argument(
         "--nemesis",
-        type=_parse_fault_kinds,
+        type=_parse_nemesis_option,
         default=tuple(FAULT_KINDS),
         metavar="KIND,...",
         help=f"faults to inject: all (the default), none, or any of {', '.join(FAULT_KINDS)}",
@@ -83,12 +83,12 @@ def _parse_seed_range(text: str) -> range:
 def _bounded_int(minimum: int, maximum: int) -> Callable[[str], int]:
     """Return an argparse type that accepts an integer within inclusive bounds."""
 
-    def parse(text: str) -> int:
+    def parse_bounded_int(text: str) -> int:
         if not text.lstrip("-").isdecimal() or not minimum <= int(text) <= maximum:
             raise argparse.ArgumentTypeError(f"{text!r} is not a number from {minimum} to {maximum}")
         return int(text)
 
-    return parse
+    return parse_bounded_int
 
 
 def _parse_seconds(text: str) -> float:
@@ -103,9 +103,9 @@ def _parse_seconds(text: str) -> float:
     return seconds
 
 
-def _parse_fault_kinds(text: str) -> tuple[str, ...]:
+def _parse_nemesis_option(text: str) -> tuple[str, ...]:
     try:
-        return kinds(text)
+        return parse_fault_kinds(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from error
 

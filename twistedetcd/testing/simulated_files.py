@@ -63,7 +63,7 @@ class _Inode:
                 del self.sectors_on_disk[sector]
         self.dirty_sectors.clear()
 
-    def evict(self) -> None:
+    def evict_page_cache(self) -> None:
         """Replace clean cached sectors with their on-disk contents."""
         for sector in sorted(self.sectors_on_disk.keys() - self.dirty_sectors):
             at = sector * SECTOR_BYTES
@@ -146,13 +146,13 @@ class SimulatedFile:
 
     def read(self, offset: int, length: int) -> bytes:
         """Read a range of bytes from the simulated file."""
-        self._files.step("read", self.name)
+        self._files.begin_operation("read", self.name)
         return bytes(self._inode.data[offset : offset + length])
 
     def write(self, offset: int, data: bytes) -> None:
         """Write to the file.  If the disk fills up, write the bytes that fit and fail with ``ENOSPC``."""
         files, inode = self._files, self._inode
-        files.step("write", self.name)
+        files.begin_operation("write", self.name)
         end = min(offset + len(data), len(inode.data) + files.free_bytes)
         if end > offset:
             inode.mark_dirty(min(offset, len(inode.data)), end)
@@ -164,7 +164,7 @@ class SimulatedFile:
     def truncate(self, size: int) -> None:
         """Set the length of the simulated file."""
         files, inode = self._files, self._inode
-        files.step("truncate", self.name)
+        files.begin_operation("truncate", self.name)
         if size - len(inode.data) > files.free_bytes:
             raise _os_error(errno.ENOSPC, self.name)
         inode.mark_dirty(min(size, len(inode.data)), max(size, len(inode.data)))
@@ -178,9 +178,9 @@ class SimulatedFile:
     def sync(self) -> None:
         """Simulate fsync, so that the file's contents survive a power failure."""
         try:
-            self._files.step("sync", self.name)
+            self._files.begin_operation("sync", self.name)
         except OSError:
-            self._inode.simulate_failed_sync(self._files.draw_keep())
+            self._inode.simulate_failed_sync(self._files.random_survival_predicate())
             raise
         self._inode.sync()
 
@@ -207,10 +207,10 @@ class SimulatedFiles:
 
     Attributes:
         capacity_bytes: May be changed at any time.
-        before: Hooks called with the operation name and path before each operation; a hook may raise to fail
+        before_operation_hooks: Called with each operation's name and path; a hook may raise to fail
             it.  The names are read, write, truncate, sync, create, open, make_directory, rename, remove,
             remove_directory and sync_directory.
-        seconds: Returns the latency for an operation name and path; latency is 0 if unset.
+        operation_latency: Returns the latency for an operation name and path; latency is 0 if unset.
         busy_seconds: Total simulated latency so far.  Calls never block; simulated threads and clocks read
             this counter to account for the delay.
     """
@@ -219,8 +219,8 @@ class SimulatedFiles:
         self._random = random
         self._root = _Directory()
         self.capacity_bytes = capacity_bytes
-        self.before: list[Callable[[str, str], None]] = []
-        self.seconds: Callable[[str, str], float] | None = None
+        self.before_operation_hooks: list[Callable[[str, str], None]] = []
+        self.operation_latency: Callable[[str, str], float] | None = None
         self.busy_seconds = 0.0
 
     # Faults.
@@ -234,37 +234,37 @@ class SimulatedFiles:
                 with a bias towards 0 and 1.
         """
         survivor = SimulatedFiles(self._random, self.capacity_bytes)
-        survivor._root = self._root.crashed(self.draw_keep(chance))
+        survivor._root = self._root.crashed(self.random_survival_predicate(chance))
         return survivor
 
-    def draw_keep(self, chance: float | None = None) -> SurvivesCrash:
+    def random_survival_predicate(self, chance: float | None = None) -> SurvivesCrash:
         """Return a function that randomly decides whether an unsynced change survives; see `crashed`."""
         random = self._random
         if chance is None:
             chance = random.choice((0.0, 1.0, random.random(), random.random()))
         return lambda: random.random() < chance
 
-    def evict(self) -> None:
+    def evict_page_cache(self) -> None:
         """Simulate page cache eviction: reload every clean sector from the disk."""
         for inode in _walk_inodes(self._root):
-            inode.evict()
+            inode.evict_page_cache()
 
-    def killed(self) -> None:
+    def release_all_locks(self) -> None:
         """Release all file locks, as when the process is killed but the machine stays up."""
         for inode in _walk_inodes(self._root):
             inode.lock_holder = None
 
-    def refuse_after(self, count: int, error: int = errno.EIO) -> None:
+    def fail_writes_after(self, count: int, error: int = errno.EIO) -> None:
         """Allow ``count`` more modifying operations, then fail all later ones; reads still succeed."""
         remaining = [count]
 
-        def refuse(what: str, path: str) -> None:
+        def fail_when_count_exhausted(what: str, path: str) -> None:
             if what not in ("read", "open"):
                 if not remaining[0]:
                     raise _os_error(error, path)
                 remaining[0] -= 1
 
-        self.before.append(refuse)
+        self.before_operation_hooks.append(fail_when_count_exhausted)
 
     @property
     def used_bytes(self) -> int:
@@ -278,23 +278,23 @@ class SimulatedFiles:
             return 1 << 62
         return max(0, self.capacity_bytes - self.used_bytes)
 
-    def step(self, what: str, path: str) -> None:
+    def begin_operation(self, what: str, path: str) -> None:
         """
-        Run the ``before`` hooks for an operation and add its latency to ``busy_seconds``.
+        Run the ``before_operation_hooks`` for an operation and add its latency to ``busy_seconds``.
 
         Raises:
             OSError: A hook injected a failure.
         """
-        for hook in self.before:
+        for hook in self.before_operation_hooks:
             hook(what, path)
-        if self.seconds is not None:
-            self.busy_seconds += self.seconds(what, path)
+        if self.operation_latency is not None:
+            self.busy_seconds += self.operation_latency(what, path)
 
     # The file system.
 
     def open(self, path: str, create: bool = False) -> SimulatedFile:
         """Open a file on the simulated disk."""
-        self.step("create" if create else "open", path)
+        self.begin_operation("create" if create else "open", path)
         directory, name = self._find_parent_directory(path)
         node = directory.names.get(name)
         if create:
@@ -314,7 +314,7 @@ class SimulatedFiles:
 
     def list(self, directory: str) -> list[str]:
         """Return the names in a simulated directory."""
-        self.step("read", directory)
+        self.begin_operation("read", directory)
         found = self._find_node(directory)
         if isinstance(found, _Inode):
             raise _os_error(errno.ENOTDIR, directory)
@@ -326,7 +326,7 @@ class SimulatedFiles:
         for name in _path_components(path):
             node = directory.names.get(name)
             if node is None:
-                self.step("make_directory", path)
+                self.begin_operation("make_directory", path)
                 node = _Directory()
                 directory.record_change(None, name, node)
             if isinstance(node, _Inode):
@@ -335,7 +335,7 @@ class SimulatedFiles:
 
     def rename(self, source: str, target: str) -> None:
         """Rename a path on the simulated disk."""
-        self.step("rename", target)
+        self.begin_operation("rename", target)
         directory, name = self._find_parent_directory(source)
         target_directory, target_name = self._find_parent_directory(target)
         if directory is not target_directory:
@@ -346,7 +346,7 @@ class SimulatedFiles:
 
     def remove(self, path: str) -> None:
         """Delete a file from the simulated disk."""
-        self.step("remove", path)
+        self.begin_operation("remove", path)
         found = self._find_node(path)
         if isinstance(found, _Directory):
             raise _os_error(errno.EISDIR, path)
@@ -356,7 +356,7 @@ class SimulatedFiles:
 
     def remove_directory(self, path: str) -> None:
         """Delete a directory from the simulated disk."""
-        self.step("remove_directory", path)
+        self.begin_operation("remove_directory", path)
         found = self._find_node(path)
         if isinstance(found, _Inode):
             raise _os_error(errno.ENOTDIR, path)
@@ -367,7 +367,7 @@ class SimulatedFiles:
 
     def sync_directory(self, path: str) -> None:
         """Simulate fsync of a directory, so that its entries survive a power failure."""
-        self.step("sync_directory", path)
+        self.begin_operation("sync_directory", path)
         found = self._find_node(path)
         if not isinstance(found, _Directory):
             raise _os_error(errno.ENOENT if found is None else errno.ENOTDIR, path)

@@ -24,14 +24,14 @@ from twistedetcd.interfaces import ISnapshotter
 from twistedetcd.raft.types import ConfState, Snapshot
 
 if TYPE_CHECKING:
-    from twisted.trial.unittest import SynchronousTestCase as _Case
+    from twisted.trial.unittest import SynchronousTestCase as _TestCaseBase
 else:
-    _Case = object  # keeps trial from collecting the suite itself
+    _TestCaseBase = object  # keeps trial from collecting the suite itself
 
 JOINT_CONF_STATE = ConfState((1, 2**64 - 1), (3,), (4, 5), (6,), True)
 
 
-class SnapshotterKit(_Case):
+class SnapshotterKit(_TestCaseBase):
     """
     Test case mixin that verifies an `ISnapshotter` implementation.
 

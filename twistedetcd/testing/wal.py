@@ -32,9 +32,9 @@ from twistedetcd.wal.opening import LogOptions
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
-    from twisted.trial.unittest import SynchronousTestCase as _Case
+    from twisted.trial.unittest import SynchronousTestCase as _TestCaseBase
 else:
-    _Case = object  # keeps trial from collecting the suite itself
+    _TestCaseBase = object  # keeps trial from collecting the suite itself
 
 VOTERS = ConfState(voters=(1, 2, 3), learners=(4,))
 _WAL_METADATA = b"\x08\x01\x10\x02"
@@ -46,7 +46,7 @@ def entry(index: int, size: int = 100, term: int = 1) -> Entry:
     return Entry(term, index, bytes([index % 255 + 1]) * size)
 
 
-class WALKit(_Case):
+class WALKit(_TestCaseBase):
     """
     Test case mixin that verifies an `IWAL` implementation.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from math import inf
 
-WINDOW_SAMPLES = 8
+AVERAGE_WINDOW_SAMPLES = 8
 """Window of the exponential moving average; one sample above eight times the limit marks a step as slow."""
 RECOVERY_SECONDS = 1.0
 """An operation moved to a worker thread may return to the reactor after meeting its limit for this long."""
@@ -25,10 +25,16 @@ class LatencyTracker:
         slow_until: When the operation may run in the reactor thread again.
     """
 
-    __slots__ = ("_average_seconds", "_limit_seconds", "_pause_seconds", "_recovery_start_time", "slow_until")
+    __slots__ = (
+        "_average_seconds",
+        "_pause_seconds",
+        "_recovery_start_time",
+        "_slow_threshold_seconds",
+        "slow_until",
+    )
 
     def __init__(self, limit_seconds: float, pause_seconds: float, slow_until: float = -inf) -> None:
-        self._limit_seconds = limit_seconds
+        self._slow_threshold_seconds = limit_seconds
         self._pause_seconds = pause_seconds
         self._average_seconds = 0.0
         self._recovery_start_time = inf
@@ -36,11 +42,11 @@ class LatencyTracker:
 
     def record(self, seconds: float, now: float) -> None:
         """Record the duration of one run of the operation, whichever thread ran it."""
-        self._average_seconds += (seconds - self._average_seconds) / WINDOW_SAMPLES
-        if self._average_seconds > self._limit_seconds:
+        self._average_seconds += (seconds - self._average_seconds) / AVERAGE_WINDOW_SAMPLES
+        if self._average_seconds > self._slow_threshold_seconds:
             self._average_seconds = 0.0  # measure afresh after the pause
             self.slow_until = max(self.slow_until, now + self._pause_seconds)
-        if seconds > self._limit_seconds or now < self._recovery_start_time:
+        if seconds > self._slow_threshold_seconds or now < self._recovery_start_time:
             self._recovery_start_time = now
         elif now < self.slow_until < inf and now - self._recovery_start_time >= RECOVERY_SECONDS:
             self.slow_until = now

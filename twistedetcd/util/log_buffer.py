@@ -23,17 +23,17 @@ BUFFER_BYTES_MAX = 4 * 1024 * 1024
 EXIT_WAIT_SECONDS = 5.0
 """How long a blocked destination may delay the exit."""
 _LAST_LINE_WAIT_SECONDS = 0.5
-_FAST_WRITE_SECONDS = 0.002
+_FAST_WRITE_SECONDS_MAX = 0.002
 
 dropped_lines: Counter[str] = Counter()
 """The number of lines that this process has dropped, by destination."""
 
-Line = TypeVar("Line")
+LineT = TypeVar("LineT")
 _started_buffers: set[LogBuffer[Any]] = set()
 _log = Logger()
 
 
-class LogBuffer(Generic[Line]):
+class LogBuffer(Generic[LineT]):
     """
     The lines on their way to one destination.  Any thread may call any method.
 
@@ -49,20 +49,20 @@ class LogBuffer(Generic[Line]):
     def __init__(
         self,
         name: str,
-        write: Callable[[Sequence[Line]], object],
-        gap: Callable[[int], Line] | None = None,
+        write: Callable[[Sequence[LineT]], object],
+        gap: Callable[[int], LineT] | None = None,
         close: Callable[[], object] = lambda: None,
     ) -> None:
         self._destination_name = name
         self._write_lines = write
-        self._make_gap_line = gap
+        self._make_drop_notice = gap
         self._close_destination = close
         self._condition = Condition()  # reentrant, since signal handlers and finalizers log too
-        self._queued_lines: deque[tuple[Line, int]] = deque()
+        self._queued_lines: deque[tuple[LineT, int]] = deque()
         self._queued_bytes = 0
         self._lines_in_flight = 0  # lines that the thread has taken
         self._last_write_seconds = 0.0  # duration of the last write
-        self._dropped_since_gap_line = 0  # dropped since the last gap line
+        self._dropped_since_notice = 0  # dropped since the last gap line
         self._dropped_since_recovery = 0  # dropped since the last recovery
         self._thread: Thread | None = None
         self._is_closed = False
@@ -75,7 +75,7 @@ class LogBuffer(Generic[Line]):
         self._thread.start()
         _started_buffers.add(self)
 
-    def put(self, line: Line, size_bytes: int, wait_seconds: float = 0.0) -> None:
+    def put(self, line: LineT, size_bytes: int, wait_seconds: float = 0.0) -> None:
         """Queue a line.  Wait at most ``wait_seconds`` for its write, and only if the destination is fast."""
         if self._thread is None:
             self._write_lines([line])
@@ -97,7 +97,7 @@ class LogBuffer(Generic[Line]):
             self.flush(
                 max(self._exit_deadline - time.monotonic(), _LAST_LINE_WAIT_SECONDS if was_idle else 0)
             )
-        elif wait_seconds and was_idle and self._last_write_seconds < _FAST_WRITE_SECONDS:
+        elif wait_seconds and was_idle and self._last_write_seconds < _FAST_WRITE_SECONDS_MAX:
             self.flush(wait_seconds)
 
     def flush(self, timeout_seconds: float) -> bool:
@@ -136,7 +136,7 @@ class LogBuffer(Generic[Line]):
     def _is_idle(self) -> bool:
         return not self._queued_lines and not self._lines_in_flight
 
-    def _pop_line(self) -> tuple[Line, int]:
+    def _pop_line(self) -> tuple[LineT, int]:
         line, size = self._queued_lines.popleft()
         self._queued_bytes -= size
         return line, size
@@ -145,7 +145,7 @@ class LogBuffer(Generic[Line]):
         """Return whether these are the first dropped lines since the last recovery."""
         is_first = bool(count) and not self._dropped_since_recovery
         dropped_lines[self._destination_name] += count
-        self._dropped_since_gap_line += count
+        self._dropped_since_notice += count
         self._dropped_since_recovery += count
         return is_first
 
@@ -170,14 +170,14 @@ class LogBuffer(Generic[Line]):
                 _log.error, "failed to close a log", destination=self._destination_name, error=str(error)
             )
 
-    def _wait_for_batch(self) -> list[Line]:
+    def _wait_for_batch(self) -> list[LineT]:
         """Wait for the next batch, which is empty once the buffer is closed."""
         with self._condition:
             self._condition.wait_for(lambda: self._queued_lines or self._is_closed)
             # Up to PIPE_BUF, a write does not interleave with other processes' writes to the same pipe.
             # A backlog needs larger batches, because the thread waits for the GIL after each.
             left = max(select.PIPE_BUF, self._queued_bytes // 16)
-            batch: list[Line] = []
+            batch: list[LineT] = []
             while self._queued_lines and (not batch or self._queued_lines[0][1] <= left):
                 line, size = self._pop_line()
                 batch.append(line)
@@ -185,11 +185,11 @@ class LogBuffer(Generic[Line]):
             self._lines_in_flight = len(batch)
             return batch
 
-    def _write_batch(self, batch: list[Line]) -> None:
-        began, unmarked = time.monotonic(), self._dropped_since_gap_line
+    def _write_batch(self, batch: list[LineT]) -> None:
+        began, unmarked = time.monotonic(), self._dropped_since_notice
         try:
             self._write_lines(
-                [self._make_gap_line(unmarked), *batch] if unmarked and self._make_gap_line else batch
+                [self._make_drop_notice(unmarked), *batch] if unmarked and self._make_drop_notice else batch
             )
         except Exception as error:  # a third party's observer may raise anything
             with self._condition:
@@ -199,7 +199,7 @@ class LogBuffer(Generic[Line]):
             return
         with self._condition:
             self._last_write_seconds = time.monotonic() - began
-            self._dropped_since_gap_line -= unmarked
+            self._dropped_since_notice -= unmarked
             dropped = self._dropped_since_recovery if self._queued_bytes <= BUFFER_BYTES_MAX // 2 else 0
             self._dropped_since_recovery -= dropped
         if dropped:

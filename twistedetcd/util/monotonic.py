@@ -53,13 +53,13 @@ class AsyncioWakeup:
     """
 
     def __init__(self, loop: AbstractEventLoop, seconds: float, function: Callable[[], None]) -> None:
-        self._function = function
-        self._timer_handle = loop.call_later(seconds, self._run_function)
+        self._callback = function
+        self._timer_handle = loop.call_later(seconds, self._fire_callback)
         self._was_called = False
 
-    def _run_function(self) -> None:
+    def _fire_callback(self) -> None:
         self._was_called = True
-        self._function()
+        self._callback()
 
     def active(self) -> bool:
         """Return whether the call is still pending."""
@@ -95,13 +95,13 @@ class MonotonicTimers(Timers):
         self.seconds = seconds  # type: ignore[method-assign]
         self._reactor = reactor
         self._call_later = wake or reactor.callLater
-        self._is_running_calls = False
+        self._is_running_timed_calls = False
         self._pending_wakeups: list[tuple[float, Any]] = []
         """The scheduled reactor wake-ups and their times, with the earliest last."""
 
     def push(self, call: TimedCall) -> None:
         super().push(call)
-        if not self._is_running_calls and (
+        if not self._is_running_timed_calls and (
             not self._pending_wakeups or call.time < self._pending_wakeups[-1][0]
         ):
             self._add_wakeup_at(call.time)
@@ -113,13 +113,13 @@ class MonotonicTimers(Timers):
     def run(self) -> None:
         """Run the calls that are due; any that they schedule wait for a later reactor iteration."""
         now, newest = self.seconds(), self._last_sequence
-        self._is_running_calls = True
+        self._is_running_timed_calls = True
         while (call := self.take(now, newest)) is not None:
             try:
                 call.function(*call.arguments, **call.keywords)
             except BaseException:  # as a reactor does
                 self._log.failure("unhandled error while handling timed call")
-        self._is_running_calls = False
+        self._is_running_timed_calls = False
         self._schedule_wakeup(now)
 
     def _schedule_wakeup(self, now: float) -> None:

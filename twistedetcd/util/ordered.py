@@ -12,9 +12,9 @@ from typing import Any, Generic, TypeVar
 
 from sortedcontainers import SortedList
 
-Key = TypeVar("Key")
-Value = TypeVar("Value")
-_ABSENT: Any = object()
+KeyT = TypeVar("KeyT")
+ValueT = TypeVar("ValueT")
+_MISSING_SENTINEL: Any = object()
 
 
 class RangeView:
@@ -66,61 +66,61 @@ class RangeView:
         return key if self._item_for_key is None else self._item_for_key(key)
 
 
-class OOBTree(Generic[Key, Value]):
+class OOBTree(Generic[KeyT, ValueT]):
     """A sorted map that stands in for ``BTrees.OOBTree.OOBTree``."""
 
     def __init__(self) -> None:
-        self._values: dict[Key, Value] = {}
+        self._values: dict[KeyT, ValueT] = {}
         self._keys = SortedList()
         self.get = self._values.get
 
     def __len__(self) -> int:
         return len(self._values)
 
-    def __contains__(self, key: Key) -> bool:
+    def __contains__(self, key: KeyT) -> bool:
         return key in self._values
 
-    def __iter__(self) -> Iterator[Key]:
+    def __iter__(self) -> Iterator[KeyT]:
         return iter(self._keys)
 
-    def __getitem__(self, key: Key) -> Value:
+    def __getitem__(self, key: KeyT) -> ValueT:
         return self._values[key]
 
-    def __setitem__(self, key: Key, value: Value) -> None:
+    def __setitem__(self, key: KeyT, value: ValueT) -> None:
         if key not in self._values:
             self._keys.add(key)
         self._values[key] = value
 
-    def __delitem__(self, key: Key) -> None:
+    def __delitem__(self, key: KeyT) -> None:
         del self._values[key]
         self._keys.remove(key)
 
-    def insert(self, key: Key, value: Value) -> int:
+    def insert(self, key: KeyT, value: ValueT) -> int:
         """Insert a key and value unless the key exists; return 1 if it was added, else 0."""
         if key in self._values:
             return 0
         self[key] = value
         return 1
 
-    def setdefault(self, key: Key, value: Value) -> Value:
+    def setdefault(self, key: KeyT, value: ValueT) -> ValueT:
         """Insert a key and value unless the key exists; return the key's value."""
         self.insert(key, value)
         return self._values[key]
 
-    def pop(self, key: Key, default: Any = _ABSENT) -> Any:
+    def pop(self, key: KeyT, default: Any = _MISSING_SENTINEL) -> Any:
         """
         Remove a key and return its value.
 
         Raises:
             KeyError: The key is missing and no default is given.
         """
-        if key not in self._values and default is not _ABSENT:
+        if key not in self._values and default is not _MISSING_SENTINEL:
             return default
         value = self._values.pop(key)
         self._keys.remove(key)
         return value
 
-    def maxKey(self, most: Key | None = None) -> Key:
+    def maxKey(self, most: KeyT | None = None) -> KeyT:
         """
         Return the largest key, or the largest that does not exceed ``most``.
 
@@ -130,7 +130,7 @@ class OOBTree(Generic[Key, Value]):
         keys = self.keys(None, most)
         if not keys:
             raise ValueError(f"the map has no key within the upper bound {most!r}")
-        greatest: Key = keys[-1]
+        greatest: KeyT = keys[-1]
         return greatest
 
     def keys(
@@ -151,23 +151,23 @@ class OOBTree(Generic[Key, Value]):
         """Return a view of the ``(key, value)`` pairs from ``min`` to ``max``."""
         return RangeView(self._keys, min, max, excludemin, excludemax, lambda key: (key, self._values[key]))
 
-    def itervalues(self, *limits: Any) -> Iterator[Value]:
+    def itervalues(self, *limits: Any) -> Iterator[ValueT]:
         """Iterate over the values in a key range."""
         return iter(self.values(*limits))
 
-    def iteritems(self, *limits: Any) -> Iterator[tuple[Key, Value]]:
+    def iteritems(self, *limits: Any) -> Iterator[tuple[KeyT, ValueT]]:
         """Iterate over the ``(key, value)`` pairs in a key range."""
         return iter(self.items(*limits))
 
 
-class OOTreeSet(OOBTree[Key, None]):
+class OOTreeSet(OOBTree[KeyT, None]):
     """A sorted set, implemented as a sorted map with ``None`` values."""
 
-    def add(self, key: Key) -> int:
+    def add(self, key: KeyT) -> int:
         """Add a key; return 1 if it was new, else 0."""
         return self.insert(key, None)
 
-    def remove(self, key: Key) -> None:
+    def remove(self, key: KeyT) -> None:
         """
         Remove a key from the set.
 

@@ -16,7 +16,7 @@ from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from zope.interface import implementer
 
-STALE_ENTRIES_MAX = 50
+STALE_HEAP_ENTRIES_MAX = 50
 """The timer heap is compacted when stale entries exceed both this number and half of the heap."""
 
 
@@ -24,7 +24,7 @@ STALE_ENTRIES_MAX = 50
 class TimedCall:
     """A delayed call scheduled on `Timers`."""
 
-    __slots__ = ("_timers", "arguments", "function", "inactive_error", "keywords", "sequence", "time")
+    __slots__ = ("_timers", "arguments", "function", "inactive_error_class", "keywords", "sequence", "time")
 
     def __init__(
         self,
@@ -39,7 +39,7 @@ class TimedCall:
         self.function = function
         self.arguments = arguments
         self.keywords = keywords
-        self.inactive_error: type[Exception] | None = None
+        self.inactive_error_class: type[Exception] | None = None
         self.sequence = 0
         """The sequence number of this call's current heap entry; entries with other numbers are stale."""
 
@@ -52,12 +52,12 @@ class TimedCall:
 
     def active(self) -> bool:
         """Return whether the call is still pending."""
-        return self.inactive_error is None
+        return self.inactive_error_class is None
 
     def cancel(self) -> None:
         """Cancel the scheduled call."""
         self._raise_if_inactive()
-        self.inactive_error = AlreadyCancelled
+        self.inactive_error_class = AlreadyCancelled
         self._timers.count_stale_entry()
 
     def reset(self, secondsFromNow: float) -> None:
@@ -77,8 +77,8 @@ class TimedCall:
             self._timers.count_stale_entry()
 
     def _raise_if_inactive(self) -> None:
-        if self.inactive_error is not None:
-            raise self.inactive_error
+        if self.inactive_error_class is not None:
+            raise self.inactive_error_class
 
 
 @implementer(IReactorTime)
@@ -109,7 +109,7 @@ class Timers:
         return [
             call
             for _, sequence, call in self._heap
-            if call.inactive_error is None and sequence == call.sequence
+            if call.inactive_error_class is None and sequence == call.sequence
         ]
 
     def push(self, call: TimedCall) -> None:
@@ -120,7 +120,7 @@ class Timers:
     def count_stale_entry(self) -> None:
         """Count a stale heap entry, and compact the heap once most entries are stale."""
         self._stale_entry_count += 1
-        if self._stale_entry_count > STALE_ENTRIES_MAX and 2 * self._stale_entry_count > len(self._heap):
+        if self._stale_entry_count > STALE_HEAP_ENTRIES_MAX and 2 * self._stale_entry_count > len(self._heap):
             self._stale_entry_count = 0
             self._heap[:] = [entry for entry in self._heap if _is_live_heap_entry(entry)]
             heapify(self._heap)
@@ -136,12 +136,12 @@ class Timers:
         heap = self._heap
         while heap and heap[0][0] <= until and heap[0][1] <= newest:
             time, sequence, call = heappop(heap)
-            if call.inactive_error is not None or sequence != call.sequence:
+            if call.inactive_error_class is not None or sequence != call.sequence:
                 continue
             if call.time > time:
                 heappush(heap, (call.time, sequence, call))
                 continue
-            call.inactive_error = AlreadyCalled
+            call.inactive_error_class = AlreadyCalled
             return call
         return None
 
@@ -160,4 +160,4 @@ class Timers:
 
 def _is_live_heap_entry(entry: tuple[float, int, TimedCall]) -> bool:
     _, sequence, call = entry
-    return call.inactive_error is None and sequence == call.sequence
+    return call.inactive_error_class is None and sequence == call.sequence

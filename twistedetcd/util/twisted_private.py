@@ -21,7 +21,7 @@ def is_write_buffer_empty(transport: Any) -> bool:
         return False
 
 
-def keep_io_thread(reactor: Any) -> None:
+def skip_io_thread_registration(reactor: Any) -> None:
     """Keep a secondary reactor from registering as the I/O thread in place of the application's."""
     if hasattr(reactor, "_registerAsIOThread"):
         reactor._registerAsIOThread = False

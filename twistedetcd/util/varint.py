@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 UINT64_BITS: Final = 64
-TWO_BYTE_LIMIT: Final = 1 << 14
+TWO_BYTE_VARINT_LIMIT: Final = 1 << 14
 """Exclusive upper bound of the numbers that encode in at most two bytes."""
-LOW_14_BITS: Final = TWO_BYTE_LIMIT - 1
+LOW_14_BITS: Final = TWO_BYTE_VARINT_LIMIT - 1
 """Mask for the low 14 bits, which index `TWO_BYTE_PREFIXES`."""
 _FOUR_BYTE_LIMIT: Final = 1 << 28
 _SIX_BYTE_LIMIT: Final = 1 << 42
@@ -18,7 +18,7 @@ SMALL_VARINTS: Final = tuple(
     [bytes((low,)) for low in range(0x80)]
     + [first + last for last in [bytes((high,)) for high in range(1, 0x80)] for first in _CONTINUATION_BYTES]
 )
-"""Precomputed varints for all numbers below `TWO_BYTE_LIMIT`."""
+"""Precomputed varints for all numbers below `TWO_BYTE_VARINT_LIMIT`."""
 TWO_BYTE_PREFIXES: Final = tuple(
     [first + last for last in _CONTINUATION_BYTES for first in _CONTINUATION_BYTES]
 )
@@ -32,7 +32,7 @@ def varint(number: int) -> bytes:
     Raises:
         ValueError: The number is negative or has more than 64 bits.
     """
-    if 0 <= number < TWO_BYTE_LIMIT:
+    if 0 <= number < TWO_BYTE_VARINT_LIMIT:
         return SMALL_VARINTS[number]
     if 0 < number < _FOUR_BYTE_LIMIT:  # unrolled to avoid recursion
         return TWO_BYTE_PREFIXES[number & LOW_14_BITS] + SMALL_VARINTS[number >> 14]

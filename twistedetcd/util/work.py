@@ -17,8 +17,8 @@ SLICE_KEYS: Final = 1000
 SLICE_BYTES: Final = 4 * 1024 * 1024
 """Bytes of records processed before yielding to the reactor; takes about as long as `SLICE_KEYS` keys."""
 
-T = TypeVar("T")
-Work: TypeAlias = Generator[None, None, T]
+ResultT = TypeVar("ResultT")
+Work: TypeAlias = Generator[None, None, ResultT]
 """
 A long-running task written as a generator, whose return value is the task's result.
 
@@ -50,21 +50,21 @@ class SliceBudget:
         self._remaining_keys -= keys
 
 
-def run_to_completion(work: Work[T]) -> T:
+def run_to_completion(work: Work[ResultT]) -> ResultT:
     """Run a generator-based operation to completion and return its result."""
     while True:
         try:
             next(work)
         except StopIteration as end:
-            result: T = end.value
+            result: ResultT = end.value
             return result
 
 
-def begin(work: Work[T]) -> T | Work[T]:
+def begin(work: Work[ResultT]) -> ResultT | Work[ResultT]:
     """Advance a generator-based operation once; return its result if it finished, else the generator."""
     try:
         next(work)
     except StopIteration as end:
-        result: T = end.value
+        result: ResultT = end.value
         return result
     return work

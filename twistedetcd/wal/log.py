@@ -31,17 +31,17 @@ from twistedetcd.wire import SnapshotRecord, encode_entries, encode_hard_state, 
 
 SLOW_SYNC_SECONDS = 1.0
 """An fsync that takes longer than this is logged as a warning."""
-INLINE_SYNC_SECONDS = 0.0007
+INLINE_FSYNC_SECONDS_MAX = 0.0007
 """The longest typical fsync for the reactor thread.  Above it, the handoff to a thread adds little."""
 SLOW_SYNC_SCORE_MAX = 16
 """The window of recent fsyncs whose latency decides between the reactor and a worker thread."""
 STALL_THRESHOLD_SECONDS = 0.25
 """An fsync this long would delay heartbeats, and a disk that has stalled once is likely to stall again."""
-STALL_PAUSE_SECONDS = 600.0
+THREADED_AFTER_STALL_SECONDS = 600.0
 """How long fsyncs stay off the reactor thread after a stall."""
-BUSY_SYNC_SECONDS = 0.005
+DISK_BUSY_FSYNC_SECONDS = 0.005
 """Average fsync latency above which the disk is considered busy: the next fsync may take a second."""
-BUSY_SECONDS = 10.0
+DISK_BUSY_PERIOD_SECONDS = 10.0
 """How long fsyncs stay off the reactor thread when the disk is busy, unless latency recovers sooner."""
 
 
@@ -64,7 +64,9 @@ class SegmentedWAL:
         self._directory = directory
         self._segment_bytes = options.segment_bytes
         self._run_sync = options.run_sync
-        self._sync_latency = LatencyTracker(BUSY_SYNC_SECONDS, BUSY_SECONDS, options.busy_until)
+        self._sync_latency = LatencyTracker(
+            DISK_BUSY_FSYNC_SECONDS, DISK_BUSY_PERIOD_SECONDS, options.busy_until
+        )
         # Slow fsyncs minus quick ones, from 0 to RECENT_SYNCS.  Unlike an average, it ignores outliers.
         self._slow_sync_score = 0
         self._stalled_until = -inf
@@ -72,7 +74,7 @@ class SegmentedWAL:
         self._run_in_worker = options.run_in_worker
         self._monotonic_clock = options.seconds
         self._sync_enabled = not options.unsafe_no_sync
-        self._next_segment = SegmentPreallocator(
+        self._segment_preallocator = SegmentPreallocator(
             files, directory, options.segment_bytes, options.run_in_worker, self._sync_enabled
         )
         # Locked, oldest first; the last one is written to, at ``_append_offset``.
@@ -165,7 +167,7 @@ class SegmentedWAL:
         return (
             self._older_segments_bytes
             + max(self._append_offset, self._segment_bytes)
-            + self._next_segment.size_bytes
+            + self._segment_preallocator.size_bytes
         )
 
     def save(self, state: HardState | None, entries: Sequence[Entry]) -> Deferred[None]:
@@ -236,7 +238,7 @@ class SegmentedWAL:
         if self._closed:
             return
         self._closed = True
-        self._next_segment.close()
+        self._segment_preallocator.close()
         if not self._is_writing:
             self._close_files()
 
@@ -299,8 +301,8 @@ class SegmentedWAL:
         assert not self._is_writing, "one writer: wait for each Deferred before the next call"
         assert self._replay_reader is None, "call read_all() before the first save"
         self._is_writing = True
-        if self._next_segment.is_idle:
-            self._next_segment.prepare()
+        if self._segment_preallocator.is_idle:
+            self._segment_preallocator.prepare()
 
     def _write_and_sync(self, file: IFile, offset: int, data: bytes) -> _WriteTiming:
         started = self._monotonic_clock()
@@ -321,12 +323,12 @@ class SegmentedWAL:
             return
         self.sync_seconds.add(fsync_seconds)
         self._sync_latency.record(fsync_seconds, synced)
-        if fsync_seconds > INLINE_SYNC_SECONDS:
+        if fsync_seconds > INLINE_FSYNC_SECONDS_MAX:
             self._slow_sync_score = min(self._slow_sync_score + 1, SLOW_SYNC_SCORE_MAX)
         elif self._slow_sync_score:
             self._slow_sync_score -= 1
         if fsync_seconds > STALL_THRESHOLD_SECONDS:
-            self._stalled_until = synced + STALL_PAUSE_SECONDS
+            self._stalled_until = synced + THREADED_AFTER_STALL_SECONDS
         if fsync_seconds > SLOW_SYNC_SECONDS:
             log_event(
                 self._log.warn,
@@ -343,7 +345,7 @@ class SegmentedWAL:
     def _on_write_failed(self, failure: Failure) -> Failure:
         # The file's content is unknown after a failed write, so no further write is safe.
         self._closed, self._is_writing, self._is_hard_state_dirty = True, False, False
-        self._next_segment.close()
+        self._segment_preallocator.close()
         self._close_files()
         return failure
 
@@ -351,7 +353,7 @@ class SegmentedWAL:
         """Rotate to the next segment as soon as it is preallocated."""
         if self._closed:
             return succeed(None)
-        return self._next_segment.take().addCallback(self._start_segment)
+        return self._segment_preallocator.take().addCallback(self._start_segment)
 
     def _start_segment(self, file: IFile) -> Deferred[None]:
         state = [(STATE, encode_hard_state(self._hard_state))] if any(self._hard_state) else []

@@ -171,7 +171,7 @@ def recover(
         scanner = reader.replay_segment(file, path, file is last.file)
     recovered = reader.finish(directory)
     tail = AppendPosition(scanner.offset, scanner.crc or 0)
-    if scanner.torn:
+    if scanner.has_torn_tail:
         copy = _truncate_torn_tail(files, directory, last.file, path, tail.offset)
         _log.warn(
             "Truncated a torn write in WAL segment {path} at offset {offset}; a backup is in {copy}",

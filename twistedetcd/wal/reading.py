@@ -56,14 +56,14 @@ class WALReader:
             try:
                 self._replay_record(kind, data)
             except ValueError as error:
-                raise scanner.corrupt(str(error)) from error
+                raise scanner.build_corruption_error(str(error)) from error
         # A segment is renamed into place only after its header is durable.
         if scanner.offset == 0:
-            raise scanner.corrupt("the segment does not begin with its checksum record")
+            raise scanner.build_corruption_error("the segment does not begin with its checksum record")
         if self.metadata is None:
-            raise scanner.corrupt("the segment ends before its metadata")
+            raise scanner.build_corruption_error("the segment ends before its metadata")
         if not self._snapshot_index and not self._snapshot_seen:
-            raise scanner.corrupt("the first segment ends before its initial snapshot record")
+            raise scanner.build_corruption_error("the first segment ends before its initial snapshot record")
         if scanner.has_garbage_tail:
             self._check_no_entries_lost(scanner)
         self.crc = scanner.crc
@@ -74,7 +74,7 @@ class WALReader:
         last = max([self._last_index, *(snapshot.index for snapshot in self.snapshots)])
         committed_index = max(self.hard_state.commit, self.applied_index)
         if committed_index > last:
-            raise scanner.corrupt(
+            raise scanner.build_corruption_error(
                 f"entry {committed_index} was committed, but nothing after entry {last} is readable"
             )
 

@@ -25,7 +25,7 @@ RecordFraming = tuple[bytes, bytes, bytes]
 _framing_cache: dict[int, dict[int, RecordFraming]] = {METADATA: {}, ENTRY: {}, STATE: {}, SNAPSHOT: {}}
 _FRAMING_CACHE_MAX = 4096
 
-CRC_TOP_BYTES = tuple(bytes((part,)) for part in range(16))
+CRC_VARINT_LAST_BYTES = tuple(bytes((part,)) for part in range(16))
 
 
 def record_framing(kind: int, crc_length: int, data_length: int) -> RecordFraming:
@@ -41,7 +41,7 @@ def encode_records(crc: int, kind: int, payloads: Iterable[bytes]) -> tuple[byte
     """Encode records of one type; return their frames and the updated running checksum."""
     pieces: list[bytes] = []
     add = pieces.extend
-    framings, parts, top_bytes = _framing_cache[kind], TWO_BYTE_PREFIXES, CRC_TOP_BYTES
+    framings, parts, top_bytes = _framing_cache[kind], TWO_BYTE_PREFIXES, CRC_VARINT_LAST_BYTES
     for data in payloads:
         crc = crc32c(data, crc)
         if crc >> 28:

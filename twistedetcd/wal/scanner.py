@@ -22,14 +22,14 @@ from typing import Final, NamedTuple
 from twistedetcd.errors import WALCorruptError
 from twistedetcd.util.checksum import crc32c
 from twistedetcd.util.varint import LOW_14_BITS, TWO_BYTE_PREFIXES
-from twistedetcd.wal.record import CRC, CRC_TOP_BYTES, ENTRY, record_framing
+from twistedetcd.wal.record import CRC, CRC_VARINT_LAST_BYTES, ENTRY, record_framing
 
 SECTOR_BYTES: Final = 512
 READ_WINDOW_BYTES: Final = 1 << 20
 """The read buffer size.  A longer record is read in one call, bounded by the file size."""
 
-_LENGTH_BYTES = 8
-_LENGTH_MASK = (1 << 56) - 1
+_LENGTH_FIELD_BYTES = 8
+_RECORD_LENGTH_MASK = (1 << 56) - 1
 _CRC_MAX = (1 << 32) - 1
 _HEADER_START_PATTERN = re.compile(
     rb"\x08[\x01-\x05]\x10"
@@ -91,16 +91,16 @@ def _parse_varint(buffer: bytes, position: int, end: int) -> tuple[int, int]:
 
 def _parse_length_field(field: int) -> int | None:
     """Return the record length in a length field, or ``None`` if the padding byte contradicts it."""
-    length = field & _LENGTH_MASK
+    length = field & _RECORD_LENGTH_MASK
     padding = -length % 8
     return length if field >> 56 == (0x80 | padding if padding else 0) else None
 
 
 def _starts_frame(head: bytes) -> bool:
     """Return whether ``head`` starts with a length field and a record header that agree."""
-    length = _parse_length_field(int.from_bytes(head[:_LENGTH_BYTES], "little"))
+    length = _parse_length_field(int.from_bytes(head[:_LENGTH_FIELD_BYTES], "little"))
     try:
-        header = _parse_header(head, _LENGTH_BYTES, len(head), length) if length else None
+        header = _parse_header(head, _LENGTH_FIELD_BYTES, len(head), length) if length else None
     except _MalformedHeaderError:
         return False
     return header is not None and header.length == length
@@ -113,7 +113,7 @@ class RecordScanner:
     Attributes:
         offset: The file offset after the last complete record.
         crc: The running checksum at ``offset``; ``None`` before the first record.
-        torn: Whether a torn write follows and may be truncated; true only in the last segment.
+        has_torn_tail: Whether a torn write follows and may be truncated; true only in the last segment.
         has_garbage_tail: Whether that tail is unrecognizable.  It could also be records that were
             overwritten, so the caller must check that no entry is known to be missing.
     """
@@ -137,13 +137,13 @@ class RecordScanner:
         self._buffer_offset = 0
         self.offset = 0
         self.crc = crc
-        self.torn = False
+        self.has_torn_tail = False
         self.has_garbage_tail = False
 
     def __iter__(self) -> Iterator[tuple[int, bytes]]:
         """Yield each record's type and data; raise `WALCorruptError` for damage other than a torn write."""
         while (length := self._next_record_length()) is not None:
-            frame_bytes = _LENGTH_BYTES + length + -length % 8
+            frame_bytes = _LENGTH_FIELD_BYTES + length + -length % 8
             if frame_bytes > self._file_size - self.offset:
                 self._handle_truncated_record(length, self._file_size - self.offset)
                 return
@@ -151,7 +151,7 @@ class RecordScanner:
             if len(self._buffer) - at < frame_bytes:
                 self._handle_truncated_record(length, len(self._buffer) - at)
                 return
-            start = at + _LENGTH_BYTES
+            start = at + _LENGTH_FIELD_BYTES
             try:
                 header = _parse_header(self._buffer, start, start + length, length)
             except _MalformedHeaderError:
@@ -162,11 +162,13 @@ class RecordScanner:
             data = self._buffer[header.data_start : start + length]
             if header.kind == CRC:
                 if data or self.crc not in (None, header.crc):
-                    raise self.corrupt("the checksum does not match the end of the previous segment")
+                    raise self.build_corruption_error(
+                        "the checksum does not match the end of the previous segment"
+                    )
                 self.crc = header.crc
             else:
                 if self.crc is None or self.offset == 0:
-                    raise self.corrupt("the segment does not begin with its checksum record")
+                    raise self.build_corruption_error("the segment does not begin with its checksum record")
                 crc = crc32c(data, self.crc)
                 if crc != header.crc:
                     self._handle_invalid_record(length, "the checksum does not match")
@@ -175,9 +177,9 @@ class RecordScanner:
             yield header.kind, data
             self.offset += frame_bytes
             if header.kind == ENTRY:
-                yield from self._same_size_entries(len(data))
+                yield from self._scan_same_size_entries(len(data))
 
-    def _same_size_entries(self, size: int) -> Iterator[tuple[int, bytes]]:
+    def _scan_same_size_entries(self, size: int) -> Iterator[tuple[int, bytes]]:
         """
         Yield consecutive entries of ``size`` bytes: a fast path that compares headers instead of parsing.
         """
@@ -193,7 +195,7 @@ class RecordScanner:
             if not buffer.startswith(
                 TWO_BYTE_PREFIXES[crc & LOW_14_BITS]
                 + TWO_BYTE_PREFIXES[crc >> 14 & LOW_14_BITS]
-                + CRC_TOP_BYTES[crc >> 28]
+                + CRC_VARINT_LAST_BYTES[crc >> 28]
                 + middle,
                 at + crc_at,
             ):
@@ -202,7 +204,7 @@ class RecordScanner:
             yield ENTRY, data
             self.offset += frame_bytes
 
-    def corrupt(self, reason: str) -> WALCorruptError:
+    def build_corruption_error(self, reason: str) -> WALCorruptError:
         """Return a corruption error with the file name and the current record's offset."""
         return WALCorruptError(f"{self._file_name} is corrupt at offset {self.offset}: {reason}")
 
@@ -221,9 +223,9 @@ class RecordScanner:
         """Return the length of the record at `offset`, or ``None`` if there are no more records."""
         if self.offset >= self._file_size:
             return None
-        at = self._fill_buffer(_LENGTH_BYTES)
-        field_bytes = self._buffer[at : at + _LENGTH_BYTES]
-        if len(field_bytes) < _LENGTH_BYTES:
+        at = self._fill_buffer(_LENGTH_FIELD_BYTES)
+        field_bytes = self._buffer[at : at + _LENGTH_FIELD_BYTES]
+        if len(field_bytes) < _LENGTH_FIELD_BYTES:
             self._mark_tail_torn("the file ends inside a length field")
             return None
         field = int.from_bytes(field_bytes, "little")
@@ -241,14 +243,16 @@ class RecordScanner:
     def _handle_garbage_tail(self, reason: str) -> None:
         """Treat an invalid length field as a torn write, or raise a corruption error if a record follows."""
         if self._has_record_header() or self._has_later_record():
-            raise self.corrupt(reason)
+            raise self.build_corruption_error(reason)
         self._mark_tail_torn(reason)
         self.has_garbage_tail = True
 
     def _has_record_header(self) -> bool:
         """Return whether the start of a record follows the length field at `offset`."""
         return bool(
-            _HEADER_START_PATTERN.match(self._read_bytes(self.offset + _LENGTH_BYTES, _HEADER_BYTES_MAX))
+            _HEADER_START_PATTERN.match(
+                self._read_bytes(self.offset + _LENGTH_FIELD_BYTES, _HEADER_BYTES_MAX)
+            )
         )
 
     def _has_later_record(self) -> bool:
@@ -259,8 +263,10 @@ class RecordScanner:
         """
         for start in range(self.offset, self._file_size, READ_WINDOW_BYTES):
             window = self._read_bytes(start, min(READ_WINDOW_BYTES + SECTOR_BYTES, self._file_size - start))
-            for match in _HEADER_START_PATTERN.finditer(window, _LENGTH_BYTES):
-                if _starts_frame(window[match.start() - _LENGTH_BYTES : match.start() + _HEADER_BYTES_MAX]):
+            for match in _HEADER_START_PATTERN.finditer(window, _LENGTH_FIELD_BYTES):
+                if _starts_frame(
+                    window[match.start() - _LENGTH_FIELD_BYTES : match.start() + _HEADER_BYTES_MAX]
+                ):
                     return True
         return False
 
@@ -268,28 +274,28 @@ class RecordScanner:
         """Handle a record that extends past the end of the file."""
         reason = f"a record of {length} bytes does not fit into the file"
         if self._has_record_header():
-            self._check_record_header(length, available - _LENGTH_BYTES)
+            self._check_record_header(length, available - _LENGTH_FIELD_BYTES)
             self._mark_tail_torn(reason)
         else:
             self._handle_garbage_tail(reason)  # Random bytes pass for a length field once in 256 times.
 
     def _handle_invalid_record(self, length: int, reason: str) -> None:
         """Classify a full-length but invalid record as torn or corrupt."""
-        record_offset = self.offset + _LENGTH_BYTES
+        record_offset = self.offset + _LENGTH_FIELD_BYTES
         start = record_offset - self._buffer_offset
         if not has_zero_sector(memoryview(self._buffer)[start : start + length], record_offset):
-            raise self.corrupt(reason)
+            raise self.build_corruption_error(reason)
         self._check_record_header(length, length)
         self._mark_tail_torn(reason)
 
     def _mark_tail_torn(self, reason: str) -> None:
         if not self._is_last_segment:
-            raise self.corrupt(reason)
-        self.torn = True
+            raise self.build_corruption_error(reason)
+        self.has_torn_tail = True
 
     def _check_record_header(self, length: int, available: int) -> None:
         """Raise if the record header contradicts its length field, which a torn write cannot cause."""
-        record_offset = self.offset + _LENGTH_BYTES
+        record_offset = self.offset + _LENGTH_FIELD_BYTES
         head = self._read_bytes(record_offset, min(available, 2 * SECTOR_BYTES))
         boundary = -record_offset % SECTOR_BYTES
         first, second = head[:boundary], head[boundary : boundary + SECTOR_BYTES]
@@ -300,9 +306,11 @@ class RecordScanner:
         try:
             header = _parse_header(head, 0, len(head), length)
         except _MalformedHeaderError:
-            raise self.corrupt("the record cannot be decoded") from None
+            raise self.build_corruption_error("the record cannot be decoded") from None
         if header is not None and header.length != length:
-            raise self.corrupt(f"record length {header.length} differs from its length field, {length}")
+            raise self.build_corruption_error(
+                f"record length {header.length} differs from its length field, {length}"
+            )
 
 
 def has_zero_sector(record: bytes | memoryview, offset: int) -> bool:

@@ -25,7 +25,7 @@ SEGMENT_BYTES: Final = 16_000_000
 
 PREALLOCATION_STEP_BYTES: Final = 1 << 20
 """Bytes preallocated per fsync, which bounds the delay to fsyncs of the active segment."""
-_ZEROS = bytes(1 << 20)
+_ZERO_FILL_CHUNK = bytes(1 << 20)
 _SEGMENT_NAME_PATTERN = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 
 
@@ -113,7 +113,7 @@ def lock_segment(file: IFile) -> None:
 def write_zeros(file: IFile, start: int, end: int, stopped: Callable[[], bool] = lambda: False) -> None:
     """Zero-fill [``start``, ``end``) of a file, without fsync; end early if ``stopped()`` is true."""
     while start < end and not stopped():
-        piece = _ZEROS[: end - start]
+        piece = _ZERO_FILL_CHUNK[: end - start]
         file.write(start, piece)
         start += len(piece)
 
@@ -127,7 +127,7 @@ def rewrite_segment(file: IFile, offset: int, segment_bytes: int) -> None:
     """
     position = 0
     while position < offset:
-        piece = file.read(position, min(len(_ZEROS), offset - position))
+        piece = file.read(position, min(len(_ZERO_FILL_CHUNK), offset - position))
         file.write(position, piece)
         position += len(piece)
     write_zeros(file, offset, segment_bytes)
@@ -148,7 +148,7 @@ class SegmentPreallocator:
         self._segment_bytes = segment_bytes
         self._run_in_worker = run_in_worker
         self._sync_enabled = sync
-        self._prepared_count = 0
+        self._preallocated_segment_count = 0
         self._file_or_failure: IFile | Failure | None = None
         self._segment_waiter: Deferred[IFile] | None = None
         # The worker checks this between writes.
@@ -165,8 +165,8 @@ class SegmentPreallocator:
         """Start preallocating a segment.  `take` reports any failure."""
         assert self.is_idle, "a segment is already being preallocated"
         self.is_idle = False
-        path = os.path.join(self._directory, f"{self._prepared_count % 2}.tmp")
-        self._prepared_count += 1
+        path = os.path.join(self._directory, f"{self._preallocated_segment_count % 2}.tmp")
+        self._preallocated_segment_count += 1
         preallocation = self._run_in_worker(lambda: self._preallocate(path))
         preallocation.addCallbacks(self._on_preallocated, self._on_preallocation_failed, errbackArgs=(path,))
 

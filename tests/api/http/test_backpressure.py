@@ -8,7 +8,7 @@ from tests.api.http.test_gateway_header_cache import request
 from tests.api.http.test_gateway_streams import chunk
 from tests.api.http.test_gateway_websocket import CREATE, Browser
 from tests.protocols.client import START, Responses, data, headers, settings, window
-from twistedetcd.api.http.gateway.mapping import SLICE_BYTES
+from twistedetcd.api.http.gateway.mapping import JSON_SLICE_BYTES
 from twistedetcd.api.rpc.watch import QUEUE_BYTES_MAX
 from twistedetcd.protocols.http1.site import PIPELINED_BYTES_MAX
 from twistedetcd.protocols.port import ClientPortFactory
@@ -104,7 +104,7 @@ class HTTP2Tests(GatewayCase):
 
     def test_requests_are_rejected_while_the_client_has_too_many_unread_response_bytes(self):
         fields = [(b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/v3/kv/range")]
-        for size in (SLICE_BYTES // 2, SLICE_BYTES * 2):
+        for size in (JSON_SLICE_BYTES // 2, JSON_SLICE_BYTES * 2):
             self.running.put(b"a", bytes(size))
             self.running.end_turn()
             factory = ClientPortFactory(self.running.clock, Turn(self.running.clock), {}, self.site)
@@ -123,6 +123,6 @@ class HTTP2Tests(GatewayCase):
             protocol.dataReceived(last)
             self.running.pump(0.1)
             responses = Responses().take(transport.value())
-            self.assertEqual(size > SLICE_BYTES, b"unread on this connection" in responses[59].body)
+            self.assertEqual(size > JSON_SLICE_BYTES, b"unread on this connection" in responses[59].body)
             self.assertGreater(len(responses[61].body), size)
             self.assertEqual(0, connection.reserved_response_bytes)

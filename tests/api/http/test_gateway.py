@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.api.http.test_routes import HTTPCase
 from twistedetcd.api.http.gateway.mapping import (
-    SLICE_BYTES,
+    JSON_SLICE_BYTES,
     MappingError,
     decode,
     encode,
@@ -95,7 +95,7 @@ class JSONMappingTests(SynchronousTestCase):
                     self.assertEqual(encode(message), b"".join(end.value))
                     break
                 slices += 1
-            self.assertEqual(message.ByteSize() // SLICE_BYTES > 0, slices > 1)
+            self.assertEqual(message.ByteSize() // JSON_SLICE_BYTES > 0, slices > 1)
 
     def test_every_gateway_route_maps_to_an_existing_method(self) -> None:
         self.assertEqual(set(), set(ROUTES.values()) - set(METHODS))

@@ -18,8 +18,8 @@ from twistedetcd.protocols.http1.header_cache import (
     FAST_PATH_BODY_BYTES_MAX,
     HEADER_CACHE_ENTRIES_MAX,
     CachedRequest,
-    CacheEntry,
     HeaderCache,
+    HeaderCacheEntry,
 )
 
 SEEDS = 25
@@ -175,7 +175,7 @@ class HeaderCacheTests(GatewayCase):
             self.assertIn(b"200 OK", self.normalized_output([REQUESTS[3], REQUESTS[4], REQUESTS[3]]))
 
     def test_finished_request_frees_its_response_body_and_pipelined_input_buffers(self):
-        repeated = CachedRequest(CacheEntry(0, b"", mock.Mock()), mock.Mock())
+        repeated = CachedRequest(HeaderCacheEntry(0, b"", mock.Mock()), mock.Mock())
         repeated.data_received(b"next request")
         repeated.write(b"response")
         repeated.finish()

@@ -199,7 +199,7 @@ class SpanQueueTests(SynchronousTestCase):
         self.failure = CollectorError(StatusCode.UNAVAILABLE)
         with capturedLogs() as events:
             for _ in range(3):
-                self.end_spans(spans.SPANS_MAX)
+                self.end_spans(spans.QUEUED_SPANS_MAX)
                 self.clock.advance(spans.EXPORT_INTERVAL_SECONDS)
             self.assertEqual(
                 ["trace collector is not accepting spans: no: UNAVAILABLE"], [*map(formatEvent, events)]
@@ -208,7 +208,7 @@ class SpanQueueTests(SynchronousTestCase):
         self.assertEqual([LogLevel.warn] * 2, [event["log_level"] for event in events])
         self.failure = None
         self.clock.advance(spans.EXPORT_INTERVAL_SECONDS)
-        self.assertEqual(list(range(spans.SPANS_MAX)), self.received())
+        self.assertEqual(list(range(spans.QUEUED_SPANS_MAX)), self.received())
 
     def test_rejected_batch_is_dropped_and_later_spans_are_exported(self) -> None:
         for failure in (CollectorError(StatusCode.INVALID_ARGUMENT), ValueError("no span")):

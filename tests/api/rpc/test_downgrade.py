@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.api.calls import APICase
 from twistedetcd.errors import Code, NoLeaderError
 from twistedetcd.pb.rpc_pb2 import DowngradeRequest, DowngradeResponse, StatusRequest, StatusResponse
-from twistedetcd.server.coordination.versions import POLL_SECONDS
+from twistedetcd.server.coordination.versions import VERSION_POLL_SECONDS
 
 DOWNGRADE = "/etcdserverpb.Maintenance/Downgrade"
 STATUS = "/etcdserverpb.Maintenance/Status"
@@ -20,7 +20,7 @@ class DowngradeTests(APICase):
 
     def setUp(self) -> None:
         super().setUp()
-        self.running.pump(POLL_SECONDS)  # until there is a cluster version
+        self.running.pump(VERSION_POLL_SECONDS)  # until there is a cluster version
 
     def call_downgrade(self, action: DowngradeRequest.DowngradeAction, version: str = "") -> str:
         """Make a Downgrade call and return the version in its response."""
@@ -45,12 +45,12 @@ class DowngradeTests(APICase):
         self.assertEqual("3.6", self.call_downgrade(ENABLE, "3.5"))
         self.assertEqual((True, "3.5.0"), self.status())
         self.assertEqual("3.6.0", self.member.cluster.version)
-        self.running.pump(3 * POLL_SECONDS)
+        self.running.pump(3 * VERSION_POLL_SECONDS)
         self.assertEqual("3.5.0", self.member.cluster.version)
         self.assertEqual((True, "3.5.0"), self.status())
         self.assertEqual("3.5", self.call_downgrade(CANCEL))
         self.assertEqual((False, ""), self.status())
-        self.running.pump(POLL_SECONDS)
+        self.running.pump(VERSION_POLL_SECONDS)
         self.assertEqual("3.6.0", self.member.cluster.version)
 
     def test_cancel_without_a_downgrade_succeeds_and_proposes_nothing(self) -> None:

@@ -299,7 +299,7 @@ class TimeSlicedReadTests(APICase):
             self.assertLess(self.KEYS // SLICE_KEYS, turns, fields)
 
     def test_sorting_is_time_sliced_and_keeps_key_order_for_ties(self) -> None:
-        self.patch(ranges, "SORT_RUN_KEYS", 300)
+        self.patch(ranges, "KEYS_PER_SORT_SLICE", 300)
         for number in range(0, self.KEYS, 7):
             self.running.put(b"k%05d" % number, b"%d" % (number % 5))
         self.running.end_turn()

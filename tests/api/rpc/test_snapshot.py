@@ -6,7 +6,7 @@ import hashlib
 from typing import Any, NoReturn
 
 from tests.api.calls import APICase, FakeStream
-from twistedetcd.api.rpc.snapshot import BATCH_BYTES, MESSAGE_BYTES, SLOT_WAIT_SECONDS, SNAPSHOTS_MAX
+from twistedetcd.api.rpc.snapshot import ACTIVE_SNAPSHOTS_MAX, BATCH_BYTES, MESSAGE_BYTES, SLOT_WAIT_SECONDS
 from twistedetcd.backends.memory import MemoryView
 from twistedetcd.errors import (
     BackendError,
@@ -18,7 +18,7 @@ from twistedetcd.errors import (
 from twistedetcd.pb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from twistedetcd.protocols.grpc.server import Receiver
 from twistedetcd.snap.bbolt.writing import CHUNK_BYTES, prepare_db_snapshot
-from twistedetcd.snap.stores import OutgoingSnapshot, required_by_etcd
+from twistedetcd.snap.stores import OutgoingSnapshot, extra_records_for_etcd
 from twistedetcd.util.work import run_to_completion
 
 SNAPSHOT = b"/etcdserverpb.Maintenance/Snapshot"
@@ -80,7 +80,7 @@ class SnapshotCase(APICase):
     def expected_file(self) -> bytes:
         """Return the backend's contents as a snapshot file."""
         view = self.running.backend.read()
-        data = b"".join(run_to_completion(prepare_db_snapshot(view, required_by_etcd(view))).chunks())
+        data = b"".join(run_to_completion(prepare_db_snapshot(view, extra_records_for_etcd(view))).chunks())
         view.close()
         return data + hashlib.sha256(data).digest()
 
@@ -168,7 +168,7 @@ class SnapshotFlowControlTests(SnapshotCase):
 
     def test_snapshot_requests_beyond_the_concurrency_limit_wait_for_a_running_one_to_end(self) -> None:
         """A request is refused only if no download ends for a long time."""
-        calls = [self.request_snapshot(window=0) for _ in range(SNAPSHOTS_MAX)]
+        calls = [self.request_snapshot(window=0) for _ in range(ACTIVE_SNAPSHOTS_MAX)]
         refused = self.request_snapshot()
         self.cancel_call(self.request_snapshot())
         self.run_turns()
@@ -182,7 +182,7 @@ class SnapshotFlowControlTests(SnapshotCase):
         for call in calls[1:]:
             self.read(call)
             self.assertTrue(call.finished)
-        self.assert_released(SNAPSHOTS_MAX + 1)
+        self.assert_released(ACTIVE_SNAPSHOTS_MAX + 1)
 
 
 class SnapshotCleanupTests(SnapshotCase):

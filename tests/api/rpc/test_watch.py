@@ -308,7 +308,8 @@ class CancelTests(WatchCase):
             self.running.end_turn()
         watches = self.running.watches
         self.assertEqual(
-            (0, 0, 1), (watches.count, watches.lagging_count, self.member.streams.count(module.STREAM_KIND))
+            (0, 0, 1),
+            (watches.count, watches.lagging_watch_count, self.member.streams.count(module.STREAM_KIND)),
         )
         self.assertIsNone(self.running.store.changes)
         later = [
@@ -456,7 +457,7 @@ class SlowClientTests(WatchCase):
         assert queue is not None
         self.assertLess(queue.bytes, 2 * module.QUEUE_BYTES_MAX)
         delivered: dict[int, list[int]] = {0: [], 1: []}
-        while not self.watcher.fake.open(100_000) or self.running.watches.lagging_count:
+        while not self.watcher.fake.open(100_000) or self.running.watches.lagging_watch_count:
             self.watcher.open(100_000)
             for response in self.watcher.received():
                 delivered[response.watch_id] += [event.kv.mod_revision for event in response.events]

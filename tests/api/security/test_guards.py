@@ -99,9 +99,11 @@ class GuardTests(APICase):
         self.assertEqual((None, [], 0), (call.replied, messages, self.member.streams.count("lasting")), path)
 
     def test_method_table_cannot_be_built_if_an_access_policy_is_missing(self):
-        self.assertEqual(set(METHODS), set(guards.POLICIES))
+        self.assertEqual(set(METHODS), set(guards.RPC_POLICIES))
         self.patch(
-            guards, "POLICIES", {path: one for path, one in guards.POLICIES.items() if path != KV + "Put"}
+            guards,
+            "RPC_POLICIES",
+            {path: one for path, one in guards.RPC_POLICIES.items() if path != KV + "Put"},
         )
         self.assertIn(KV + "Put", str(self.assertRaises(LookupError, self.serve)))
 

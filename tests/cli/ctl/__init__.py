@@ -46,7 +46,7 @@ class Terminal(io.BytesIO):
 
 class FakeProcess:
     """
-    A test double for `twistedetcd.cli.ctl.process.Process`.
+    A test double for `twistedetcd.cli.ctl.process.ProcessRuntime`.
 
     Attributes:
         reactor: The member's clock.
@@ -70,11 +70,11 @@ class FakeProcess:
     def connect(
         self, settings: Mapping[str, Any], endpoints: Sequence[str], requires_leader: bool = False
     ) -> IChannel:
-        """See `Runtime`."""
+        """See `CommandRuntime`."""
         return self.channel
 
     def run_until_complete(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        """See `Runtime`."""
+        """See `CommandRuntime`."""
         results: list[Failure | None] = []
         done = Deferred.fromCoroutine(coroutine).addBoth(results.append)
         until = self.reactor.seconds() + self.seconds_max
@@ -91,17 +91,17 @@ class FakeProcess:
             waiter.callback(None)
 
     def when_interrupted(self) -> Deferred[None]:
-        """See `Runtime`."""
+        """See `CommandRuntime`."""
         self._interrupted.append(Deferred())
         return self._interrupted[-1]
 
     def run_subprocess(self, command: Sequence[str], environ: Mapping[str, str]) -> Deferred[int]:
-        """See `Runtime`."""
+        """See `CommandRuntime`."""
         self.programs.append((command, environ))
         return succeed(self.status)
 
     def read_stdin_line(self) -> Deferred[str]:
-        """See `Runtime`."""
+        """See `CommandRuntime`."""
         typed: Deferred[str] = Deferred()
         self.reactor.callLater(0.1, lambda: typed.callback(self.lines.pop(0) if self.lines else ""))
         return typed

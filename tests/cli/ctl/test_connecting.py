@@ -65,7 +65,7 @@ class DiscoveryTests(SynchronousTestCase):
         self.patch(discovery, "system_resolver", lambda reactor: None)
         errors = io.BytesIO()
         settings = {**DEFAULTS, "discovery-srv": "example.org", **settings}
-        discovering = discovery.discover(settings, None, Output(errors))
+        discovering = discovery.discover_srv_endpoints(settings, None, Output(errors))
         return Deferred.fromCoroutine(discovering), errors
 
     def test_srv_records_become_endpoints_and_insecure_ones_can_be_skipped(self) -> None:

@@ -117,5 +117,9 @@ class Case(SynchronousTestCase):
         self.assertEqual({}, self.server.http2.streams)
         self.assertEqual(
             (0, 0, 0),
-            (self.server.streaming_call_count, self.server._partial_body_bytes, self.server.in_progress),
+            (
+                self.server.streaming_call_count,
+                self.server._partial_body_bytes,
+                self.server.unary_calls_in_flight,
+            ),
         )

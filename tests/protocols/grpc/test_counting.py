@@ -17,7 +17,7 @@ class CountingTests(Case):
         super().setUp()
         self.labels: list[bytes] = []
         self.counters = CallCounters(self.label)
-        self.counters.in_progress.append(lambda: self.server.http2.streams.values())
+        self.counters.active_call_getters.append(lambda: self.server.http2.streams.values())
         self.server = self.connection(counters=self.counters)
         self.send_frames(START)
 

@@ -19,7 +19,7 @@ from twistedetcd.protocols.grpc.handlers import (
     unary,
 )
 from twistedetcd.protocols.grpc.server import Call
-from twistedetcd.protocols.http2.framing import STREAM_WINDOW
+from twistedetcd.protocols.http2.framing import STREAM_RECEIVE_WINDOW
 
 CALL = b"/test.Text/Call"
 
@@ -217,10 +217,10 @@ class StreamingTests(HandlerCase):
             self.send_frames(data(1, message(bytes(10_000)), end=False))
             sent += 1
         self.assertGreater(sent, REQUESTS_QUEUED_MAX)
-        self.assertLess(sent * 10_005, STREAM_WINDOW + 1)
+        self.assertLess(sent * 10_005, STREAM_RECEIVE_WINDOW + 1)
         resume.callback(None)
         self.send_frames()
-        self.assertGreater(stream.receive_window, STREAM_WINDOW // 2)
+        self.assertGreater(stream.receive_window, STREAM_RECEIVE_WINDOW // 2)
         self.send_frames(data(1, b""))
         self.assertEqual([b"%d" % sent], self.responses[1].messages)
 

@@ -182,7 +182,7 @@ class RandomInputTests(SynchronousTestCase):
                 if kind.name in ("WHOLE", "ENDED") and stream.id in server.streams:
                     server.respond(stream, OK, b"", bytes(5000))
                 elif kind.name == "DATA":
-                    server.consumed(stream, 1)
+                    server.acknowledge_data(stream, 1)
             self.assertLessEqual(len(server._input_buffer), FRAME_BYTES_MAX + 9)
             self.assertLessEqual(
                 sum(map(len, server._partial_header_block[2])) if server._partial_header_block else 0,

@@ -48,28 +48,28 @@ class TokenBucketTests(SynchronousTestCase):
 
     limit = FloodRateLimit("things", 3, 2.0)
 
-    def spend(self, buckets: TokenBuckets, now: float, cost: int = 1) -> None:
-        buckets.spend(self.limit, now, cost)
+    def spend_tokens(self, buckets: TokenBuckets, now: float, cost: int = 1) -> None:
+        buckets.spend_tokens(self.limit, now, cost)
 
     def test_bucket_starts_full_and_its_error_names_the_limit(self) -> None:
         buckets = TokenBuckets()
         for _ in range(3):
-            self.spend(buckets, 5.0)
-        error = self.assertRaises(ConnectionFaultError, self.spend, buckets, 5.0)
+            self.spend_tokens(buckets, 5.0)
+        error = self.assertRaises(ConnectionFaultError, self.spend_tokens, buckets, 5.0)
         self.assertEqual((CALM, "too many things"), (error.code, error.reason))
 
     def test_bucket_refills_over_time_up_to_its_capacity(self) -> None:
         buckets = TokenBuckets()
-        self.spend(buckets, 0.0, 3)
-        self.spend(buckets, 0.5)
-        self.assertRaises(ConnectionFaultError, self.spend, buckets, 0.9)
-        self.spend(buckets, 1000.0, 3)
-        self.assertRaises(ConnectionFaultError, self.spend, buckets, 1000.0)
+        self.spend_tokens(buckets, 0.0, 3)
+        self.spend_tokens(buckets, 0.5)
+        self.assertRaises(ConnectionFaultError, self.spend_tokens, buckets, 0.9)
+        self.spend_tokens(buckets, 1000.0, 3)
+        self.assertRaises(ConnectionFaultError, self.spend_tokens, buckets, 1000.0)
 
     def test_each_limit_has_its_own_bucket(self) -> None:
         buckets = TokenBuckets()
-        self.spend(buckets, 0.0, 3)
-        buckets.spend(FloodRateLimit("others", 1, 1.0), 0.0)
+        self.spend_tokens(buckets, 0.0, 3)
+        buckets.spend_tokens(FloodRateLimit("others", 1, 1.0), 0.0)
 
 
 class FloodTests(Case):
@@ -242,7 +242,7 @@ class FloodTests(Case):
         )
         self.out()
         bomb = b"\xbe" * 1000
-        count = (floods.STREAM_ERROR_LIMIT.burst - 0) // floods.OVERSIZED_HEADERS_COST
+        count = (floods.STREAM_ERROR_LIMIT.burst - 0) // floods.OVERSIZED_HEADERS_TOKEN_COST
         for number in range(count):
             self.assert_stream_error(2 * number + 3, CALM, frame(HEADERS, END_HEADERS, 2 * number + 3, bomb))
         self.assert_connection_error(CALM, frame(HEADERS, END_HEADERS, 2 * count + 3, bomb))

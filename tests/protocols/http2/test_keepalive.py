@@ -68,39 +68,39 @@ class LifetimeTests(SynchronousTestCase):
 
     def test_silent_connection_is_pinged_once_and_then_aborted(self) -> None:
         lifetime = self.make_lifetime()
-        self.assertIs(KeepaliveAction.KEEP, lifetime.check(99.0, True))
+        self.assertIs(KeepaliveAction.KEEP_OPEN, lifetime.check(99.0, True))
         self.assertIs(KeepaliveAction.PING, lifetime.check(100.0, True))
-        self.assertIs(KeepaliveAction.KEEP, lifetime.check(109.0, True))
+        self.assertIs(KeepaliveAction.KEEP_OPEN, lifetime.check(109.0, True))
         self.assertIs(KeepaliveAction.ABORT, lifetime.check(110.0, True))
 
     def test_any_input_after_a_ping_restarts_the_interval(self) -> None:
         lifetime = self.make_lifetime()
         lifetime.check(100.0, True)
         lifetime.last_activity_at = 109.0
-        self.assertIs(KeepaliveAction.KEEP, lifetime.check(110.0, True))
-        self.assertIs(KeepaliveAction.KEEP, lifetime.check(208.0, True))
+        self.assertIs(KeepaliveAction.KEEP_OPEN, lifetime.check(110.0, True))
+        self.assertIs(KeepaliveAction.KEEP_OPEN, lifetime.check(208.0, True))
         self.assertIs(KeepaliveAction.PING, lifetime.check(209.0, True))
 
     def test_ping_interval_is_at_least_one_second(self) -> None:
         """This is grpc-go's rule."""
         lifetime = self.make_lifetime(interval_seconds=0.01)
-        self.assertIs(KeepaliveAction.KEEP, lifetime.check(0.5, True))
+        self.assertIs(KeepaliveAction.KEEP_OPEN, lifetime.check(0.5, True))
         self.assertIs(KeepaliveAction.PING, lifetime.check(1.0, True))
 
     def test_idle_connection_is_drained_once_and_calls_restart_the_timer(self) -> None:
         lifetime = self.make_lifetime(idle_seconds=20.0)
-        self.assertIs(KeepaliveAction.KEEP, lifetime.check(19.0, False))
-        self.assertIs(KeepaliveAction.KEEP, lifetime.check(25.0, True))
-        self.assertIs(KeepaliveAction.KEEP, lifetime.check(26.0, False))
-        self.assertIs(KeepaliveAction.KEEP, lifetime.check(45.0, False))
+        self.assertIs(KeepaliveAction.KEEP_OPEN, lifetime.check(19.0, False))
+        self.assertIs(KeepaliveAction.KEEP_OPEN, lifetime.check(25.0, True))
+        self.assertIs(KeepaliveAction.KEEP_OPEN, lifetime.check(26.0, False))
+        self.assertIs(KeepaliveAction.KEEP_OPEN, lifetime.check(45.0, False))
         self.assertIs(KeepaliveAction.DRAIN, lifetime.check(46.0, False))
-        self.assertIs(KeepaliveAction.KEEP, lifetime.check(99.0, False))
+        self.assertIs(KeepaliveAction.KEEP_OPEN, lifetime.check(99.0, False))
 
     def test_old_connection_is_drained_and_aborted_after_the_grace_period(self) -> None:
         lifetime = self.make_lifetime(age_seconds=50.0, age_grace_seconds=5.0)
-        self.assertIs(KeepaliveAction.KEEP, lifetime.check(44.9, True))
+        self.assertIs(KeepaliveAction.KEEP_OPEN, lifetime.check(44.9, True))
         self.assertIs(KeepaliveAction.DRAIN, lifetime.check(45.0, True))
-        self.assertIs(KeepaliveAction.KEEP, lifetime.check(49.9, True))
+        self.assertIs(KeepaliveAction.KEEP_OPEN, lifetime.check(49.9, True))
         self.assertIs(KeepaliveAction.ABORT, lifetime.check(50.0, True))
 
     def test_maximum_age_is_jittered_evenly_within_ten_percent(self) -> None:

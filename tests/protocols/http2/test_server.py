@@ -19,7 +19,7 @@ from tests.protocols.client import settings as setting
 from tests.protocols.http2.http2case import ENDED, OK, OPENED, Case
 from twistedetcd.protocols.http2.framing import (
     ACK,
-    CONNECTION_WINDOW,
+    CONNECTION_RECEIVE_WINDOW,
     CONTINUATION,
     CONTINUATIONS_MAX,
     DATA,
@@ -34,7 +34,7 @@ from twistedetcd.protocols.http2.framing import (
     PING,
     RST_STREAM,
     SETTINGS,
-    STREAM_WINDOW,
+    STREAM_RECEIVE_WINDOW,
     WINDOW_UPDATE,
     ErrorCode,
     frame,
@@ -53,9 +53,9 @@ class StartTests(Case):
         first, second = self.out()
         self.assertEqual((SETTINGS, 0, 0), first[:3])
         announced = dict(struct.iter_unpack(">HL", first.payload))
-        self.assertEqual({4: STREAM_WINDOW, 6: 65536, 3: 7}, announced)
+        self.assertEqual({4: STREAM_RECEIVE_WINDOW, 6: 65536, 3: 7}, announced)
         self.assertEqual((WINDOW_UPDATE, 0, 0), second[:3])
-        self.assertEqual(CONNECTION_WINDOW - DEFAULT_WINDOW, int.from_bytes(second.payload, "big"))
+        self.assertEqual(CONNECTION_RECEIVE_WINDOW - DEFAULT_WINDOW, int.from_bytes(second.payload, "big"))
 
     def test_each_settings_frame_is_acknowledged_but_an_ack_is_not(self) -> None:
         self.out()
@@ -92,7 +92,7 @@ class FrameTests(Case):
         self.assertEqual([("DATA", 1, b"body")], self.send_frames(frame(DATA, PADDED, 1, b"\x02body\0\0")))
         self.assertEqual([], self.send_frames(frame(DATA, PADDED, 1, b"\x02\0\0")))
         stream = self.server.streams[1]
-        self.assertEqual((STREAM_WINDOW - 10, 6), (stream.receive_window, stream.unconsumed_bytes))
+        self.assertEqual((STREAM_RECEIVE_WINDOW - 10, 6), (stream.receive_window, stream.unconsumed_bytes))
         self.assertEqual([(ENDED, 1, None)], self.send_frames(frame(DATA, PADDED | END_STREAM, 1, b"\0")))
         self.assertEqual(11, self.server._bytes_since_window_update)
 
@@ -182,7 +182,7 @@ class StreamTests(Case):
             lambda stream: self.server.send_data(stream, b"data"),
             lambda stream: self.server.send_trailers(stream, OK.trailers),
             lambda stream: self.server.reset(stream, ErrorCode.CANCEL),
-            lambda stream: self.server.consumed(stream, STREAM_WINDOW),
+            lambda stream: self.server.acknowledge_data(stream, STREAM_RECEIVE_WINDOW),
         ):
             self.setUp()
             stream = self.open(1, ended=False)

@@ -17,7 +17,7 @@ from tests.protocols.client import (
 from tests.protocols.client import settings as setting
 from tests.protocols.http2.http2case import ENDED, OK, OPENED, Case
 from twistedetcd.protocols.http2.framing import (
-    CONNECTION_WINDOW,
+    CONNECTION_RECEIVE_WINDOW,
     DATA,
     DEFAULT_WINDOW,
     END_HEADERS,
@@ -25,7 +25,7 @@ from twistedetcd.protocols.http2.framing import (
     FRAME_BYTES_MAX,
     HEADERS,
     QUEUED_RESPONSE_BYTES_MAX,
-    STREAM_WINDOW,
+    STREAM_RECEIVE_WINDOW,
     WINDOW_MAX,
     WINDOW_UPDATE,
     ErrorCode,
@@ -41,24 +41,28 @@ class ReceivingWindowTests(Case):
     def test_stream_window_is_replenished_when_half_is_consumed(self) -> None:
         stream = self.open(1, ended=False)
         part = data(1, bytes(FRAME_BYTES_MAX), end=False)
-        self.send_frames(part * (STREAM_WINDOW // FRAME_BYTES_MAX))
+        self.send_frames(part * (STREAM_RECEIVE_WINDOW // FRAME_BYTES_MAX))
         self.assertEqual(0, stream.receive_window)
-        self.server.consumed(stream, STREAM_WINDOW // 2 - 1)
+        self.server.acknowledge_data(stream, STREAM_RECEIVE_WINDOW // 2 - 1)
         self.assertEqual([], self.out())
-        self.server.consumed(stream, 1)
-        self.assertEqual([Frame(WINDOW_UPDATE, 0, 1, (STREAM_WINDOW // 2).to_bytes(4, "big"))], self.out())
-        self.assertEqual(STREAM_WINDOW // 2, stream.receive_window)
+        self.server.acknowledge_data(stream, 1)
+        self.assertEqual(
+            [Frame(WINDOW_UPDATE, 0, 1, (STREAM_RECEIVE_WINDOW // 2).to_bytes(4, "big"))], self.out()
+        )
+        self.assertEqual(STREAM_RECEIVE_WINDOW // 2, stream.receive_window)
 
     def test_stream_window_overrun_is_a_stream_error(self) -> None:
         self.open(1, ended=False)
-        self.send_frames(data(1, bytes(FRAME_BYTES_MAX), end=False) * (STREAM_WINDOW // FRAME_BYTES_MAX))
+        self.send_frames(
+            data(1, bytes(FRAME_BYTES_MAX), end=False) * (STREAM_RECEIVE_WINDOW // FRAME_BYTES_MAX)
+        )
         self.assert_stream_error(1, ErrorCode.FLOW_CONTROL_ERROR, data(1, b"x"))
 
     def test_connection_window_is_replenished_when_half_is_used(self) -> None:
         for end in (True, False):
             self.setUp()
             part = bytes(FRAME_BYTES_MAX)
-            count = CONNECTION_WINDOW // 2 // FRAME_BYTES_MAX + 1
+            count = CONNECTION_RECEIVE_WINDOW // 2 // FRAME_BYTES_MAX + 1
             for number in range(count):
                 self.send_frames(headers(2 * number + 1, request()), data(2 * number + 1, part, end))
             self.assertEqual(
@@ -68,7 +72,7 @@ class ReceivingWindowTests(Case):
     def test_connection_window_overrun_is_a_connection_error(self) -> None:
         for end in (True, False):
             self.setUp()
-            count = CONNECTION_WINDOW // FRAME_BYTES_MAX + 1
+            count = CONNECTION_RECEIVE_WINDOW // FRAME_BYTES_MAX + 1
             piece = b"".join(
                 headers(2 * number + 1, request()) + data(2 * number + 1, bytes(FRAME_BYTES_MAX), end)
                 for number in range(count)
@@ -77,10 +81,10 @@ class ReceivingWindowTests(Case):
 
     def test_last_frame_of_a_long_body_is_not_reported_as_the_whole_body(self) -> None:
         stream = self.open(1, ended=False)
-        for _ in range(STREAM_WINDOW // 2 // FRAME_BYTES_MAX):
+        for _ in range(STREAM_RECEIVE_WINDOW // 2 // FRAME_BYTES_MAX):
             self.send_frames(data(1, bytes(FRAME_BYTES_MAX), end=False))
-            self.server.consumed(stream, FRAME_BYTES_MAX)
-        self.assertEqual(STREAM_WINDOW, stream.receive_window)
+            self.server.acknowledge_data(stream, FRAME_BYTES_MAX)
+        self.assertEqual(STREAM_RECEIVE_WINDOW, stream.receive_window)
         self.assertEqual([("DATA", 1, b"last"), (ENDED, 1, None)], self.send_frames(data(1, b"last")))
 
 

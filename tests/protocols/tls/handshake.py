@@ -15,7 +15,7 @@ from zope.interface import implementer
 
 from twistedetcd.protocols.tls.contexts import ClientTLS, ServerTLS
 from twistedetcd.protocols.tls.handshakes import SecureFactory
-from twistedetcd.protocols.tls.verification import VerifyingConnection, refusal
+from twistedetcd.protocols.tls.verification import VerifyingConnection, describe_tls_failure
 
 
 @implementer(IHandshakeListener)
@@ -36,7 +36,7 @@ class Side(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.lost = reason
-        self.refused = refusal(self.transport)
+        self.refused = describe_tls_failure(self.transport)
 
     @property
     def connection(self) -> VerifyingConnection:
@@ -50,7 +50,7 @@ class Side(Protocol):
     def reason(self) -> str:
         """The reason that the connection was lost."""
         assert self.lost is not None, "it is not lost"
-        return refusal(self.lost)
+        return describe_tls_failure(self.lost)
 
 
 class TLSHarness:

@@ -24,11 +24,15 @@ class AdmissionTests(TLSCase):
         self.harness = TLSHarness(self.server())
         self.admit()
 
-    def admit(self, is_strict: bool = True) -> None:
+    def admit(self, closes_on_failed_check: bool = True) -> None:
         """Insert the certificate check between TLS and the application."""
         inner = Factory.forProtocol(self.side)
         self.harness.port.wrappedFactory = CertificateCheckFactory(
-            inner, self.check, lambda *report: self.reported.append(report), self.harness.clock, is_strict
+            inner,
+            self.check,
+            lambda *report: self.reported.append(report),
+            self.harness.clock,
+            closes_on_failed_check,
         )
 
     def side(self) -> Side:
@@ -82,7 +86,7 @@ class AdmissionTests(TLSCase):
         self.assertEqual(["x"], [reason for _, reason in self.reported])
 
     def test_non_strict_mode_reports_a_failed_certificate_check_but_keeps_the_connection(self) -> None:
-        self.admit(is_strict=False)
+        self.admit(closes_on_failed_check=False)
         dialer = self.dial()
         self.finish_check("x")
         self.assertEqual(b"hello", self.inner.received)

@@ -14,7 +14,7 @@ from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Role, Snapshot
-from twistedetcd.server.consensus.commit_notices import NOTICE_DELAY_SECONDS
+from twistedetcd.server.consensus.commit_notices import COMMIT_NOTICE_DELAY_SECONDS
 from twistedetcd.server.consensus.raftnode import RaftLog, RaftNode
 
 ONE, TWO, THREE = 1, 2, 3
@@ -51,7 +51,7 @@ class CommitNoticeTests(SynchronousTestCase):
         self.assertIs(Role.LEADER, self.raft.role)
         for member in (TWO, THREE):
             self.receive(MessageType.APP_RESP, index=2, sender=member)
-        self.clock.advance(NOTICE_DELAY_SECONDS)
+        self.clock.advance(COMMIT_NOTICE_DELAY_SECONDS)
         self.events.clear()
         self.addCleanup(self.node.stop)
 
@@ -89,9 +89,9 @@ class CommitNoticeTests(SynchronousTestCase):
         self.events.clear()
         self.receive(MessageType.APP_RESP, index=3)
         self.assertEqual(["applied"], self.events)
-        self.clock.advance(NOTICE_DELAY_SECONDS)
+        self.clock.advance(COMMIT_NOTICE_DELAY_SECONDS)
         self.assertEqual(["applied", (TWO, 0, 3), (THREE, 0, 3)], self.events)
-        self.clock.advance(NOTICE_DELAY_SECONDS)
+        self.clock.advance(COMMIT_NOTICE_DELAY_SECONDS)
         self.assertEqual(3, len(self.events))
 
     def test_commit_of_several_entries_is_announced_before_applying(self) -> None:
@@ -100,7 +100,7 @@ class CommitNoticeTests(SynchronousTestCase):
         self.events.clear()
         self.receive(MessageType.APP_RESP, index=4)
         self.assertEqual([(TWO, 0, 4), (THREE, 0, 4), "applied"], self.events)
-        self.clock.advance(NOTICE_DELAY_SECONDS)
+        self.clock.advance(COMMIT_NOTICE_DELAY_SECONDS)
         self.assertEqual(3, len(self.events))
 
     def test_committed_entry_is_applied_while_later_entries_are_saved(self) -> None:
@@ -148,7 +148,7 @@ class CommitNoticeTests(SynchronousTestCase):
         self.events.clear()
         self.put()
         self.assertEqual([(TWO, 1, 3), (THREE, 1, 3)], self.events)
-        self.clock.advance(NOTICE_DELAY_SECONDS)
+        self.clock.advance(COMMIT_NOTICE_DELAY_SECONDS)
         self.assertEqual(2, len(self.events))
 
     def test_delayed_commit_index_update_is_sent_before_read_index_messages(self) -> None:
@@ -173,7 +173,7 @@ class CommitNoticeTests(SynchronousTestCase):
         )
         self.node.flush()
         self.assertEqual([], self.events)
-        self.clock.advance(NOTICE_DELAY_SECONDS)
+        self.clock.advance(COMMIT_NOTICE_DELAY_SECONDS)
         self.assertEqual([(TWO, 0, 3), (THREE, 0, 3)], self.events)
         self.wal.release()
         self.assertEqual(3, len(self.events))

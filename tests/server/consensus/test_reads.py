@@ -25,7 +25,7 @@ class RestartTests(SynchronousTestCase):
         wal = HeldWAL()
         wal.entries = list(before.wal.entries)
         wal.hard_state = before.wal.hard_state._replace(commit=1)  # moved without a sync, and lost
-        wal.saves = list(before.wal.saves)
+        wal.save_calls = list(before.wal.save_calls)
         wal.holding = True
         after = MemberHarness(wal).start()
         while not after.node.is_leader:

@@ -15,7 +15,7 @@ from twistedetcd.errors import EtcdError, NotCapableError, TimeoutError, Unsuppo
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.server.coordination.capabilities import (
     CAPABILITIES_RPC,
-    POLL_SECONDS,
+    CAPABILITY_POLL_SECONDS,
     Capabilities,
     SavedCapabilities,
 )
@@ -121,10 +121,10 @@ class CapabilitiesTests(SynchronousTestCase):
         self.peers.replies = {2: self.all_capabilities, 3: TimeoutError()}
         self.capabilities.poll_outdated_members()
         self.peers.replies = {2: TimeoutError(), 3: self.all_capabilities}
-        self.clock.advance(POLL_SECONDS)
+        self.clock.advance(CAPABILITY_POLL_SECONDS)
         self.peers.replies = {2: TimeoutError(), 3: TimeoutError()}
         self.assertIsNone(self.successResultOf(self.capabilities.check(KIND, True)))
-        self.clock.advance(POLL_SECONDS)
+        self.clock.advance(CAPABILITY_POLL_SECONDS)
         self.assertEqual([], self.clock.calls)
 
     def test_last_reported_capabilities_apply_while_a_member_is_unreachable(self) -> None:

@@ -11,7 +11,7 @@ from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.errors import TimeoutError, UnsupportedError
-from twistedetcd.server.coordination.clocks import POLL_SECONDS, TIME_RPC, ClockDriftMonitor
+from twistedetcd.server.coordination.clocks import DRIFT_CHECK_INTERVAL_SECONDS, TIME_RPC, ClockDriftMonitor
 
 UNIX_TIME = 1.7e9
 
@@ -86,7 +86,7 @@ class ClocksTests(SynchronousTestCase):
         self.clock.pump([0, 0])
         self.offset = -5.0
         with capturedLogs() as events:
-            self.clock.advance(POLL_SECONDS)
+            self.clock.advance(DRIFT_CHECK_INTERVAL_SECONDS)
             self.clock.advance(0)
             self.clock.advance(0)
         self.clocks.stop()

@@ -40,12 +40,12 @@ from twistedetcd.raft.types import (
 )
 from twistedetcd.server.coordination import peers as module
 from twistedetcd.server.coordination.peers import (
-    LEAVING_RPC,
+    SHUTDOWN_NOTICE_RPC,
     SNAPSHOT_BACKOFF_SECONDS_MAX,
     SNAPSHOT_CATCH_UP_SECONDS,
     Peers,
 )
-from twistedetcd.server.refusals import Refusals
+from twistedetcd.server.refusals import OverloadRejections
 
 SELF, ONE, TWO = 1, 2, 3
 CLUSTER = 0xC1
@@ -154,11 +154,11 @@ class PeersCase(SynchronousTestCase):
         self.woken: list[None] = []
         self.removed: list[None] = []
         hooks = module.PeerHooks(
-            wake=lambda: self.woken.append(None),
+            schedule_flush=lambda: self.woken.append(None),
             flush_now=lambda: self.woken.append(None),
-            lead=lambda: self.lead,
-            removed=lambda: self.removed.append(None),
-            validate=lambda entry: None if entry.data == b"bad" else entry,
+            get_leader_id=lambda: self.lead,
+            on_member_removed=lambda: self.removed.append(None),
+            validate_proposal=lambda entry: None if entry.data == b"bad" else entry,
         )
         self.peers = Peers(
             self.clock,
@@ -168,7 +168,7 @@ class PeersCase(SynchronousTestCase):
             self.snapshot_transfer,
             hooks,
             TIMEOUT_SECONDS,
-            refusals=Refusals(self.clock.seconds),
+            refusals=OverloadRejections(self.clock.seconds),
         )
         self.peers.start(self.node)
 
@@ -382,7 +382,7 @@ class PeerRPCTests(PeersCase):
         self.assertEqual(b"60", self.successResultOf(response))
 
     def test_shutdown_is_announced_to_all_peers_ignoring_errors(self) -> None:
-        self.peers.leave()
+        self.peers.announce_shutdown()
         self.assertEqual({ONE, TWO}, {rpc[0] for rpc in self.transport.rpcs})
         self.transport.rpcs[0][-1].errback(UnsupportedError("this member does not answer 'leaving'"))
         self.transport.rpcs[1][-1].callback(b"")
@@ -391,7 +391,7 @@ class PeerRPCTests(PeersCase):
     def test_leaving_peer_counts_as_disconnected_until_it_reconnects(self) -> None:
         since = {ONE: 1.0, TWO: 2.0}
         self.patch(self.transport, "active_since", since.get)
-        self.assertEqual(b"", self.successResultOf(self.peers.answer(ONE, LEAVING_RPC, b"")))
+        self.assertEqual(b"", self.successResultOf(self.peers.answer(ONE, SHUTDOWN_NOTICE_RPC, b"")))
         self.assertEqual(({SELF, TWO}, 1.0), (self.peers.connected(), self.peers.active_since(ONE)))
         since[ONE] = 3.0
         self.assertEqual({SELF, ONE, TWO}, self.peers.connected())
@@ -447,7 +447,7 @@ class PeerRPCTests(PeersCase):
         self.patch(module, "LEADER_RPCS_MAX", 2)
         waiting = [self.peers.call_leader("lease", b"7") for _ in range(2)]
         self.failureResultOf(self.peers.call_leader("lease", b"7"), TooManyRequestsError)
-        self.assertEqual({"leader_queries": 1}, self.peers.refusals.counts)
+        self.assertEqual({"leader_queries": 1}, self.peers.overload_rejections.counts)
         self.peers.stop()
         self.clock.advance(0.1)
         for response in waiting:

@@ -12,7 +12,7 @@ from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import Code
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.raft.types import ConfChange, ConfChangeType
-from twistedetcd.server.coordination.publishing import RETRY_SECONDS, AttributePublisher
+from twistedetcd.server.coordination.publishing import PUBLISH_RETRY_SECONDS, AttributePublisher
 from twistedetcd.server.wait import Waiter
 
 UNNAMED = Member(7, ("http://a:1",))
@@ -37,32 +37,32 @@ class PublishingTests(SynchronousTestCase):
         self.proposed.append(message)
 
     def test_member_attributes_are_proposed_again_until_applied(self) -> None:
-        self.clock.pump([RETRY_SECONDS] * 3)
+        self.clock.pump([PUBLISH_RETRY_SECONDS] * 3)
         self.assertEqual(3, len(self.proposed))
         self.assertEqual("a", self.proposed[-1].member_attributes.name)
         self.cluster.set_attributes(7, NAMED.name, NAMED.client_urls)
-        self.clock.pump([RETRY_SECONDS] * 4)
+        self.clock.pump([PUBLISH_RETRY_SECONDS] * 4)
         self.assertEqual(3, len(self.proposed))
         self.assertEqual([], self.clock.getDelayedCalls())
 
     def test_publication_retries_back_off_during_a_long_wait(self) -> None:
-        self.clock.pump([RETRY_SECONDS] * 300)
+        self.clock.pump([PUBLISH_RETRY_SECONDS] * 300)
         self.assertLess(len(self.proposed), 12)
 
     def test_leader_change_resets_the_publication_backoff(self) -> None:
-        self.clock.pump([RETRY_SECONDS] * 300)
+        self.clock.pump([PUBLISH_RETRY_SECONDS] * 300)
         before = len(self.proposed)
         self.publisher.on_leader_changed()
-        self.clock.advance(RETRY_SECONDS)
+        self.clock.advance(PUBLISH_RETRY_SECONDS)
         self.assertEqual(before + 1, len(self.proposed))
 
     def test_rejected_proposal_of_member_attributes_is_retried(self) -> None:
         self.publisher.fail(Code.UNAVAILABLE, "etcdserver: no leader")
-        self.clock.advance(RETRY_SECONDS)
+        self.clock.advance(PUBLISH_RETRY_SECONDS)
         self.assertEqual(2, len(self.proposed))
 
     def test_member_attributes_are_not_proposed_again_after_stop(self) -> None:
         self.publisher.stop()
         self.publisher.fail(Code.UNAVAILABLE, "etcdserver: server stopped")
-        self.clock.advance(10 * RETRY_SECONDS)
+        self.clock.advance(10 * PUBLISH_RETRY_SECONDS)
         self.assertEqual(1, len(self.proposed))

@@ -14,8 +14,8 @@ from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import ConfState, Role, Snapshot
 from twistedetcd.server.consensus.raftnode import RaftLog, RaftNode
 from twistedetcd.server.coordination.tick_advance import (
-    POLL_SECONDS,
-    POLL_TIMEOUT_SECONDS,
+    PEER_POLL_INTERVAL_SECONDS,
+    PEER_WAIT_TIMEOUT_SECONDS,
     ElectionTickAdvancer,
 )
 
@@ -37,7 +37,7 @@ class TickAdvanceTests(SynchronousTestCase):
         self.advances += 1
 
     def advances_after_poll(self) -> int:
-        self.clock.advance(POLL_SECONDS)
+        self.clock.advance(PEER_POLL_INTERVAL_SECONDS)
         return self.advances
 
     def test_election_ticks_are_fast_forwarded_once_when_two_peers_are_connected(self) -> None:
@@ -54,7 +54,9 @@ class TickAdvanceTests(SynchronousTestCase):
         self.assertEqual([], self.clock.getDelayedCalls())
 
     def test_polling_for_connected_peers_ends_after_a_time_limit(self) -> None:
-        self.clock.pump([POLL_SECONDS] * (round(POLL_TIMEOUT_SECONDS / POLL_SECONDS) + 2))
+        self.clock.pump(
+            [PEER_POLL_INTERVAL_SECONDS] * (round(PEER_WAIT_TIMEOUT_SECONDS / PEER_POLL_INTERVAL_SECONDS) + 2)
+        )
         self.assertEqual([], self.clock.getDelayedCalls())
 
     def test_stop_cancels_polling_and_is_idempotent(self) -> None:

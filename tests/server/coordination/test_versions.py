@@ -14,7 +14,7 @@ from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import EtcdError, NotPrimaryError, TimeoutError
 from twistedetcd.mvcc.write_buffer import WriteBuffer
-from twistedetcd.server.coordination.versions import POLL_SECONDS, VersionMonitor
+from twistedetcd.server.coordination.versions import VERSION_POLL_SECONDS, VersionMonitor
 
 
 class FakePeers:
@@ -57,10 +57,10 @@ class VersionsTests(SynchronousTestCase):
         self.peers.replies = {2: b"3.6.2"}
         self.versions.start_as_leader()
         self.peers.replies[3] = b"nonsense"
-        self.clock.advance(POLL_SECONDS)
+        self.clock.advance(VERSION_POLL_SECONDS)
         self.assertEqual([], self.proposed)
         self.peers.replies[3] = b"3.6.0"
-        self.clock.advance(POLL_SECONDS)
+        self.clock.advance(VERSION_POLL_SECONDS)
         self.assertEqual(["3.6.0"], self.proposed)
 
     def test_downgrade_lowers_the_version_and_ends_when_all_members_run_it(self) -> None:
@@ -71,32 +71,32 @@ class VersionsTests(SynchronousTestCase):
         self.versions.start_as_leader()
         self.assertEqual([], self.proposed, "one that runs it already would be two lower than itself")
         self.patch(self.versions, "_local_version", "3.6.14")
-        self.clock.advance(POLL_SECONDS)
+        self.clock.advance(VERSION_POLL_SECONDS)
         self.assertEqual(["3.5.0"], self.proposed)
         self.cluster.set_version("3.5.0")
         self.patch(self.versions, "_local_version", "3.5.21")
         for others in ({2: b"3.6.2", 3: b"3.5.2"}, {2: b"3.5.1"}):
             self.peers.replies = dict(others)
-            self.clock.advance(POLL_SECONDS)
+            self.clock.advance(VERSION_POLL_SECONDS)
         self.assertEqual(["3.5.0"], self.proposed)
         self.peers.replies[3] = b"3.5.2"
-        self.clock.advance(POLL_SECONDS)
+        self.clock.advance(VERSION_POLL_SECONDS)
         self.assertEqual(["3.5.0", "downgrade_info_set False"], self.proposed)
 
     def test_downgrade_is_checked_at_the_configured_interval_or_never_for_zero(self) -> None:
         self.cluster.set_version("3.5.0")
         self.cluster.set_downgrade("3.5.0")
         peers: Any = self.peers
-        for seconds, polls in ((0.0, 99), (3 * POLL_SECONDS, 3)):
+        for seconds, polls in ((0.0, 99), (3 * VERSION_POLL_SECONDS, 3)):
             self.versions.stop()
             self.peers.replies = {2: b"3.6.2", 3: b"3.5.2"}
             self.versions = VersionMonitor(self.clock, self.cluster, 1, "3.5.9", peers, self.propose, seconds)
             self.versions.start_as_leader()
             self.peers.replies = {2: b"3.5.2", 3: b"3.5.2"}
             for _ in range(polls - 1):
-                self.clock.advance(POLL_SECONDS)
+                self.clock.advance(VERSION_POLL_SECONDS)
                 self.assertEqual([], self.proposed)
-        self.clock.advance(POLL_SECONDS)
+        self.clock.advance(VERSION_POLL_SECONDS)
         self.assertEqual(["downgrade_info_set False"], self.proposed)
 
     def test_former_leader_ignores_late_version_responses(self) -> None:
@@ -153,7 +153,7 @@ class VersionsTests(SynchronousTestCase):
         self.patch(self.versions, "_propose", self.refuse)
         self.versions.start_as_leader()
         self.patch(self.versions, "_propose", self.propose)
-        self.clock.advance(POLL_SECONDS)
+        self.clock.advance(VERSION_POLL_SECONDS)
         self.assertEqual(["3.6.0"], self.proposed)
 
     def refuse(self, *_: Any) -> None:

@@ -8,7 +8,11 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.errors import Code, CompactedError, NotPrimaryError
-from twistedetcd.server.storage.autocompaction import REVISION_POLL_SECONDS, AutoCompaction, Retention
+from twistedetcd.server.storage.autocompaction import (
+    REVISION_POLL_SECONDS,
+    AutoCompaction,
+    CompactionRetention,
+)
 
 HOUR = 3600.0
 
@@ -23,7 +27,7 @@ class AutoCompactionTests(SynchronousTestCase):
         self.compacted: list[tuple[float, int]] = []
 
     def start_compactor(self, **retention: Any) -> None:
-        auto = AutoCompaction(self.clock, Retention(**retention), self.revision, self.propose)
+        auto = AutoCompaction(self.clock, CompactionRetention(**retention), self.revision, self.propose)
         auto.start()
         self.addCleanup(auto.stop)
 

@@ -13,7 +13,7 @@ class AutoDefragmentationTests(SynchronousTestCase):
     def setUp(self):
         self.clock, self.storage = Clock(), Mock()
         self.size, self.used = DATABASE_BYTES_MIN, 0
-        self.storage.compactions.finished_at = None
+        self.storage.compactions.last_finished_at = None
         self.storage.committer.flush = lambda: succeed(None)
         self.storage.defragmentation.run.side_effect = self.defragment
         pending = Mock(size_bytes=lambda: self.size, size_in_use_bytes=lambda: self.used)
@@ -29,7 +29,7 @@ class AutoDefragmentationTests(SynchronousTestCase):
 
     def runs_after_compaction(self, size=DATABASE_BYTES_MIN, used=0):
         self.size, self.used = size, used
-        self.storage.compactions.finished_at = self.clock.seconds()
+        self.storage.compactions.last_finished_at = self.clock.seconds()
         return self.runs_after(1)
 
     def test_auto_defrag_runs_only_after_compacting_a_large_database_that_is_half_free(self):

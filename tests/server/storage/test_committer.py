@@ -74,7 +74,7 @@ class CommitterTests(SynchronousTestCase):
         self.assertEqual([[b"a", b"b", b"c", b"d"]], self.written)
 
     def test_large_batch_marks_the_backend_busy_and_is_deallocated_in_the_writer_thread(self) -> None:
-        self.patch(pending_module, "PART_RECORDS_MAX", 5)
+        self.patch(pending_module, "RECORDS_PER_CHUNK_MAX", 5)
         returned: list[list[pending_module.BucketWrites]] = []
         committed = self.pending.drop_committed_batch
 
@@ -138,7 +138,7 @@ class CommitterTests(SynchronousTestCase):
         self.put(b"a")
         self.committer.flush()
         self.put(b"b")
-        held = self.committer.hold()
+        held = self.committer.flush_and_pause()
         self.writer.release()
         self.assertNoResult(held)
         self.writer.release()

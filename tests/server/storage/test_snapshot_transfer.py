@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.server.harness import Writer
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import MemberError, StoppedError
-from twistedetcd.files.space import require_free_space, reserve_bytes_for
+from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
 from twistedetcd.interfaces import IBackend, IReadTransaction, Work
 from twistedetcd.raft.types import ConfState, Message, MessageType, Snapshot
 from twistedetcd.server.storage.committer import BackendWriters
@@ -32,7 +32,7 @@ class FakeCommitter:
     def flush(self, stamp_index: bool = False) -> Deferred[None]:
         return succeed(None)
 
-    def hold(self) -> Deferred[None]:
+    def flush_and_pause(self) -> Deferred[None]:
         return succeed(None)
 
     def resume(self) -> None:
@@ -135,7 +135,7 @@ class FreeSpaceTests(SynchronousTestCase):
             snapshotter=MemorySnapshotter(),
             replica=unused,
             require_space=lambda size, total: require_free_space(
-                self.files, "/snap", size, "receive", reserve_bytes_for(total)
+                self.files, "/snap", size, "receive", free_space_reserve_bytes(total)
             ),
         )
 

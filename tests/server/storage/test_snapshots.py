@@ -15,7 +15,7 @@ from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import ConfState, Entry
 from twistedetcd.schema import CONF_STATE, CONSISTENT_INDEX, META
 from twistedetcd.server.bootstrap import ConsistentIndex
-from twistedetcd.server.consensus.log_trimmer import COMPACT_EVERY, LogTrimmer
+from twistedetcd.server.consensus.log_trimmer import TRIM_INTERVAL_ENTRIES, LogTrimmer
 from twistedetcd.server.storage.snapshots import PURGE_INTERVAL_SECONDS, SNAPSHOT_TRIGGER_BYTES
 
 SNAPSHOT_COUNT = 5
@@ -51,7 +51,7 @@ class SnapshotTriggerTests(SnapshotCase):
         self.put(20)
         self.assertEqual([6, 12, 18, 24], self.recorded())
         self.assertEqual([(24, 2), (18, 2), (12, 2), (6, 2)], self.snapshotter.list())
-        self.assertEqual(24, self.wal.released_to)
+        self.assertEqual(24, self.wal.released_index)
         self.assertEqual((6, 2, ConfState((7,))), self.wal.snapshots[0])
 
     def test_snapshot_is_taken_when_the_log_size_limit_is_exceeded(self) -> None:
@@ -61,7 +61,7 @@ class SnapshotTriggerTests(SnapshotCase):
         self.patch(
             snapshots,
             "_snapshot_source",
-            snapshots._snapshot_source._replace(log_bytes=lambda: self.log_bytes),
+            snapshots._snapshot_source._replace(get_wal_entry_bytes=lambda: self.log_bytes),
         )
         for _ in range(3):
             before = self.recorded()
@@ -83,9 +83,9 @@ class SnapshotTriggerTests(SnapshotCase):
         self.put(1)  # a save is in flight
         running.worker.release()
         self.assertEqual(([(6, 2)], []), (self.snapshotter.list(), self.recorded()))
-        self.assertEqual(0, self.wal.released_to)
+        self.assertEqual(0, self.wal.released_index)
         self.wal.release()
-        self.assertEqual(([6], 6), (self.recorded(), self.wal.released_to))
+        self.assertEqual(([6], 6), (self.recorded(), self.wal.released_index))
 
     def test_no_snapshot_starts_while_another_is_in_progress(self) -> None:
         self.running.worker.holding = True
@@ -161,7 +161,7 @@ class FailureTests(SnapshotCase):
         self.snapshotter.save = full  # type: ignore[method-assign]
         self.put(2)
         self.assert_stopped(OSError, errno.ENOSPC)
-        self.assertEqual(([], 0), (self.recorded(), self.wal.released_to))
+        self.assertEqual(([], 0), (self.recorded(), self.wal.released_index))
 
     def test_failed_wal_snapshot_record_stops_the_member_and_keeps_the_wal(self) -> None:
         for later in (False, True):
@@ -176,7 +176,7 @@ class FailureTests(SnapshotCase):
                 self.assertEqual([], self.running.failures)
                 saved.errback(error)
             self.assert_stopped(OSError, errno.EIO)
-            self.assertEqual(0, self.wal.released_to)
+            self.assertEqual(0, self.wal.released_index)
 
     def test_backend_failure_during_a_snapshot_is_reported_once(self) -> None:
         self.running.writer.holding = True
@@ -212,13 +212,13 @@ class FailureTests(SnapshotCase):
         saved: Deferred[None] = Deferred()
         self.wal.save_snapshot = lambda *_: saved  # type: ignore[method-assign]
         self.put(5)
-        saves = len(self.wal.saves)
+        saves = len(self.wal.save_calls)
         put = self.running.put(b"meanwhile")
         self.running.end_turn()
-        self.assertEqual(([False], saves), (self.running.done(put), len(self.wal.saves)))
+        self.assertEqual(([False], saves), (self.running.done(put), len(self.wal.save_calls)))
         saved.callback(None)
         self.assertEqual([True], self.running.done(put))
-        self.assertEqual(6, self.wal.released_to)
+        self.assertEqual(6, self.wal.released_index)
 
 
 class PurgeTests(SnapshotCase):
@@ -248,7 +248,9 @@ class PurgeTests(SnapshotCase):
         self.put(60)
         recorded = self.running.snapshots.snapshot_index
         for index in range(recorded + 1, recorded + 20):
-            self.snapshotter.save(self.running.snapshots._snapshot_source.state()._replace(index=index))
+            self.snapshotter.save(
+                self.running.snapshots._snapshot_source.build_snapshot()._replace(index=index)
+            )
         self.running.clock.advance(PURGE_INTERVAL_SECONDS)
         known = [index for index, _ in self.snapshotter.list() if index <= recorded]
         self.assertEqual([60, 54, 48, 42, 36], known)
@@ -303,12 +305,12 @@ class MemoryLogTests(SynchronousTestCase):
 
     def test_cluster_member_keeps_about_the_configured_number_of_entries(self) -> None:
         log = LogTrimmer(self.storage, 250)
-        for first in range(1, 2000, COMPACT_EVERY):
-            last = first + COMPACT_EVERY - 1
+        for first in range(1, 2000, TRIM_INTERVAL_ENTRIES):
+            last = first + TRIM_INTERVAL_ENTRIES - 1
             self.append_and_compact(log, first, last, self.TWO_MEMBERS)
             kept = last + 1 - self.storage.first_index()
             self.assertGreaterEqual(kept, min(last, 250))
-            self.assertLessEqual(kept, 250 + COMPACT_EVERY)
+            self.assertLessEqual(kept, 250 + TRIM_INTERVAL_ENTRIES)
 
     def test_log_retains_extra_entries_up_to_its_byte_limit_while_a_snapshot_is_being_sent(self) -> None:
         log = LogTrimmer(self.storage, 100, bytes_max=20_000)

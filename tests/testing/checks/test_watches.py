@@ -8,7 +8,7 @@ from typing import Any
 from tests.testing.checks.mutations import Case, MutationCase, copy_of, first, replace_record, world
 from twistedetcd.pb.rpc_pb2 import ResponseHeader, WatchResponse
 from twistedetcd.testing.checks import History, Rule, Watch, check
-from twistedetcd.testing.checks.history import is_progress
+from twistedetcd.testing.checks.history import is_progress_notification
 
 Received = list[tuple[float, WatchResponse]]
 
@@ -82,7 +82,7 @@ class WatchTests(MutationCase):
             if watch is None:
                 return None
             received = list(watch.received)
-            while received and (received[-1][1].events or is_progress(received[-1][1])):
+            while received and (received[-1][1].events or is_progress_notification(received[-1][1])):
                 received.pop()
             return with_received(case, watch, received)
 

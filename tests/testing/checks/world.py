@@ -133,7 +133,7 @@ class World:
 
     def _expire_lease(self, lease: int) -> None:
         del self._expiry[lease]
-        self.expired += bool(self.store.keys_of(lease))
+        self.expired += bool(self.store.keys_of_lease(lease))
         self.store.apply(LeaseRevokeRequest(ID=lease))
 
     # Calls.

@@ -28,14 +28,14 @@ VARS_PATH = b"/debug/vars"
 _PPROF_PATH = b"/debug/pprof/"
 _PPROF_PATH_WITHOUT_SLASH = _PPROF_PATH.removesuffix(b"/")
 """Redirects to the profile index."""
-_STATES = {
+_RAFT_STATE_NAMES = {
     Role.FOLLOWER: "StateFollower",
     Role.CANDIDATE: "StateCandidate",
     Role.LEADER: "StateLeader",
     Role.PRE_CANDIDATE: "StatePreCandidate",
 }
 PROFILE_SECONDS, PROFILE_SECONDS_MAX = 30.0, 300.0
-OUTPUT_LINES_MAX = 100
+PPROF_OUTPUT_LINES_MAX = 100
 
 
 class DebugPages(Page):
@@ -46,8 +46,8 @@ class DebugPages(Page):
     def __init__(self, member: EtcdServer, clock: IReactorTime, enable_pprof: bool) -> None:
         super().__init__(member)
         self._clock = clock
-        self._profiling = False
-        self._pages = (
+        self._is_profiling = False
+        self._pprof_handlers_by_name = (
             {
                 b"": _pprof_index,
                 b"cmdline": _command_line,
@@ -61,10 +61,10 @@ class DebugPages(Page):
     def serves(self, path: bytes) -> bool:
         name = path.removeprefix(_PPROF_PATH)
         return path == VARS_PATH or (
-            bool(self._pages)
+            bool(self._pprof_handlers_by_name)
             and (
                 path == _PPROF_PATH_WITHOUT_SLASH
-                or (path.startswith(_PPROF_PATH) and name in {*self._pages, b"profile"})
+                or (path.startswith(_PPROF_PATH) and name in {*self._pprof_handlers_by_name, b"profile"})
             )
         )
 
@@ -79,28 +79,28 @@ class DebugPages(Page):
             return b""
         name = request.path.removeprefix(_PPROF_PATH)
         if name != b"profile":
-            return text(request, self._pages[name]().encode(errors="replace"))
+            return text(request, self._pprof_handlers_by_name[name]().encode(errors="replace"))
         try:
             seconds = float(request.args.get(b"seconds", [b"%f" % PROFILE_SECONDS])[0])
         except ValueError:
             seconds = 0.0
         if not 0 < seconds <= PROFILE_SECONDS_MAX:
             return error(request, 400, b"seconds must be a number up to %d\n" % PROFILE_SECONDS_MAX)
-        if self._profiling:
+        if self._is_profiling:
             return error(request, 500, b"Could not enable CPU profiling: it is in use\n")
-        return respond_later(request, Deferred.fromCoroutine(self._profile(request, seconds)))
+        return respond_later(request, Deferred.fromCoroutine(self._capture_cpu_profile(request, seconds)))
 
-    async def _profile(self, request: Request, seconds: float) -> bytes:
+    async def _capture_cpu_profile(self, request: Request, seconds: float) -> bytes:
         profile = cProfile.Profile()
-        self._profiling = True
+        self._is_profiling = True
         profile.enable()
         try:
             await deferLater(self._clock, seconds)
         finally:
             profile.disable()
-            self._profiling = False
+            self._is_profiling = False
         out = io.StringIO()
-        pstats.Stats(profile, stream=out).sort_stats("tottime").print_stats(OUTPUT_LINES_MAX)
+        pstats.Stats(profile, stream=out).sort_stats("tottime").print_stats(PPROF_OUTPUT_LINES_MAX)
         return text(request, out.getvalue().encode())
 
     def _debug_vars(self) -> dict[str, Any]:
@@ -119,7 +119,7 @@ class DebugPages(Page):
                 "vote": f"{raft.hard_state.vote:x}",
                 "commit": raft.hard_state.commit,
                 "lead": f"{raft.soft_state.lead:x}",
-                "raftState": _STATES[raft.soft_state.role],
+                "raftState": _RAFT_STATE_NAMES[raft.soft_state.role],
                 "applied": self._member.applied_index,
                 "progress": {
                     f"{member:x}": {
@@ -167,4 +167,4 @@ def _thread_stacks() -> str:
 def _object_counts() -> str:
     """Count the objects tracked by the garbage collector, by type."""
     counts = Counter(type(instance).__qualname__ for instance in gc.get_objects())
-    return "".join(f"{count:10} {name}\n" for name, count in counts.most_common(OUTPUT_LINES_MAX))
+    return "".join(f"{count:10} {name}\n" for name, count in counts.most_common(PPROF_OUTPUT_LINES_MAX))

@@ -37,7 +37,7 @@ class Page(Resource):
         self._member = member
 
     def render(self, request: Request) -> bytes | int:
-        body = self._body(request)
+        body = self._render_body(request)
         if request.method != b"HEAD" or isinstance(body, int):
             return body
         # Site would log that it drops the body.
@@ -45,7 +45,7 @@ class Page(Resource):
         request.finish()
         return NOT_DONE_YET
 
-    def _body(self, request: Request) -> bytes | int:
+    def _render_body(self, request: Request) -> bytes | int:
         if self.origin_policy is not None:
             if not request.isSecure() and not self.origin_policy.allows_host(request.getHeader(b"host")):
                 return error(request, 421, _MISDIRECTED_REQUEST_MESSAGE)

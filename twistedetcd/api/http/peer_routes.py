@@ -47,21 +47,21 @@ class _RPCPage(Page):
 
     methods: tuple[bytes, ...] = (b"POST",)
     content_type = b"application/protobuf"
-    _in_flight = 0
+    _requests_in_flight = 0
 
     def get(self, request: Request) -> bytes | int:
         cluster = b"%x" % self._member.cluster_id
         request.setHeader(_CLUSTER_ID_HEADER, cluster)
         if request.getHeader(_CLUSTER_ID_HEADER) not in (None, cluster):
             return error(request, 412, b"cluster ID mismatch\n")
-        if self._in_flight >= IN_FLIGHT_REQUESTS_MAX:
-            self._member.refusals.refuse("peer_requests")  # etcd repeats a renewal
+        if self._requests_in_flight >= IN_FLIGHT_REQUESTS_MAX:
+            self._member.overload_rejections.refuse("peer_requests")  # etcd repeats a renewal
             return error(request, 503, b"too many requests\n")
-        return respond_later(request, Deferred.fromCoroutine(self._respond(request)))
+        return respond_later(request, Deferred.fromCoroutine(self._serve_request(request)))
 
-    async def _respond(self, request: Request) -> bytes:
+    async def _serve_request(self, request: Request) -> bytes:
         assert request.content is not None, "the request is complete"
-        self._in_flight += 1
+        self._requests_in_flight += 1
         try:
             body = await self._response_body(request, request.content.read())
         except DecodeError:
@@ -70,7 +70,7 @@ class _RPCPage(Page):
             text = _PEER_ERROR_TEXTS.get(failed.message, failed.message)
             return error(request, _HTTP_STATUS_BY_ERROR.get(failed.message, 500), f"{text}\n".encode())
         finally:
-            self._in_flight -= 1
+            self._requests_in_flight -= 1
         request.setHeader(b"Content-Type", self.content_type)
         request.setHeader(b"Content-Length", b"%d" % len(body))
         return body
@@ -131,7 +131,7 @@ class _MemberPromotePage(_RPCPage):
 
     def __init__(self, member: EtcdServer, tokens: Tokens) -> None:
         super().__init__(member)
-        self._tokens = tokens
+        self._auth_tokens = tokens
 
     def serves(self, path: bytes) -> bool:
         return path.startswith(self.path)
@@ -141,16 +141,16 @@ class _MemberPromotePage(_RPCPage):
         if not re.fullmatch(b"[0-9]{1,20}", member_id) or int(member_id) >> 64:
             raise errors.MemberNotFoundError
         token = request.getHeader(b"Authorization")
-        await self._member.caught_up()
+        await self._member.wait_for_read_index()
         if self._member.auth.enabled:
-            caller = self._tokens.caller(token.decode("latin-1")) if token else ANONYMOUS
+            caller = self._auth_tokens.caller(token.decode("latin-1")) if token else ANONYMOUS
             if caller is None:
                 raise errors.InvalidAuthTokenError
             self._member.auth.check_root_role(caller)
         return await self._call_peer_rpc(PROMOTE_RPC, int(member_id).to_bytes(8))
 
 
-def rpc_pages(member: EtcdServer, tokens: Tokens) -> list[Page]:
+def peer_rpc_endpoints(member: EtcdServer, tokens: Tokens) -> list[Page]:
     """Return the HTTP endpoints for peer RPCs; ``tokens`` authenticates learner promotion requests."""
     return [
         _LeaseRenewPage(member),

@@ -24,7 +24,7 @@ from twistedetcd.cluster.alarms import CORRUPT, alarm_name
 from twistedetcd.errors import BackendError, EtcdError
 from twistedetcd.server.member import EtcdServer
 
-Check = Callable[[EtcdServer], "str | Deferred[str]"]
+HealthCheck = Callable[[EtcdServer], "str | Deferred[str]"]
 """A health check: returns the failure reason, or an empty string on success."""
 _log = Logger()
 
@@ -45,12 +45,12 @@ def _check_serializable_read(member: EtcdServer) -> str:
 
 
 def _check_linearizable_read(member: EtcdServer) -> str | Deferred[str]:
-    if member.stalls.stalled_resources:
+    if member.stall_monitor.stalled_resources:
         return "storage is stalled"  # the read could outlast the prober's patience
-    return member.caught_up(for_learners=True).addCallbacks(lambda _: "", _error_message)
+    return member.wait_for_read_index(for_learners=True).addCallbacks(lambda _: "", _etcd_error_message)
 
 
-def _error_message(failure: Failure) -> str:
+def _etcd_error_message(failure: Failure) -> str:
     failure.trap(EtcdError)
     return failure.getErrorMessage()
 
@@ -59,12 +59,12 @@ def _check_non_learner(member: EtcdServer) -> str:
     return "not supported for learner" if member.is_learner else ""
 
 
-CHECKS: dict[str, Check] = {
+CHECKS: dict[str, HealthCheck] = {
     "data_corruption": _check_data_corruption,
     "serializable_read": _check_serializable_read,
     "linearizable_read": _check_linearizable_read,
     "non_learner": _check_non_learner,
-    "storage": lambda member: member.stalls.reason(),
+    "storage": lambda member: member.stall_monitor.reason(),
 }
 _CHECKS_HIDDEN_WHEN_PASSING = {"storage"}
 """Checks that etcd lacks. They are listed only when they fail, so that a healthy response is like etcd's."""
@@ -82,12 +82,12 @@ class ProbeResults(Collector):
     def __init__(self) -> None:
         self.health = Counter({True: 0, False: 0})
         """Counts of ``/health`` requests by outcome."""
-        self._checks: Counter[tuple[str, str, bool]] = Counter()
+        self._check_result_counts: Counter[tuple[str, str, bool]] = Counter()
         self._latest_results: dict[tuple[str, str], bool] = {}
 
     def add(self, page: str, check: str, passed: bool) -> None:
         """Record the result of a ``/livez`` or ``/readyz`` check."""
-        self._checks[page, check, passed] += 1
+        self._check_result_counts[page, check, passed] += 1
         self._latest_results[page, check] = passed
 
     def collect(self) -> Iterator[Metric]:
@@ -104,7 +104,7 @@ class ProbeResults(Collector):
                 "Health checks run, by result.",
                 [
                     ({"type": page, "name": name, "status": "success" if passed else "error"}, count)
-                    for (page, name, passed), count in self._checks.items()
+                    for (page, name, passed), count in self._check_result_counts.items()
                 ],
             )
 
@@ -116,7 +116,7 @@ class HealthPage(Page):
 
     def __init__(self, member: EtcdServer, results: ProbeResults) -> None:
         super().__init__(member)
-        self._results = results
+        self._probe_results = results
 
     def get(self, request: Request) -> int:
         return respond_later(request, Deferred.fromCoroutine(self._response_body(request)))
@@ -125,7 +125,7 @@ class HealthPage(Page):
         query = _parse_query(request)
         serializable = query.get("serializable", [""])[0] == "true"
         reason = await self._unhealthy_reason(serializable, query.get("exclude", []))
-        self._results.health[not reason] += 1
+        self._probe_results.health[not reason] += 1
         body = json.dumps({"health": "false" if reason else "true", "reason": reason}, separators=(",", ":"))
         return error(request, 503, body.encode() + b"\n") if reason else text(request, body.encode())
 
@@ -133,7 +133,7 @@ class HealthPage(Page):
         for alarm in self._member.alarms.active():
             if alarm_name(alarm.alarm) not in excluded:
                 return f"ALARM {alarm_name(alarm.alarm)}"
-        if not serializable and (stall := self._member.stalls.reason()):
+        if not serializable and (stall := self._member.stall_monitor.reason()):
             return f"STORAGE STALLED:{stall}"
         if not serializable and not self._member.node.raft.lead:
             return "RAFT NO LEADER"
@@ -143,14 +143,14 @@ class HealthPage(Page):
         return reason and f"RANGE ERROR:{reason}"
 
 
-class ChecksPage(Page):
+class HealthChecksPage(Page):
     """An endpoint ``/<name>`` that requires all its checks to pass. ``/<name>/<check>`` runs just one."""
 
     def __init__(self, member: EtcdServer, results: ProbeResults, name: str, checks: Sequence[str]) -> None:
         super().__init__(member)
         self.path = b"/" + name.encode()
-        self._results = results
-        self._name = name
+        self._probe_results = results
+        self._endpoint_name = name
         self._checks_by_path = {b"/%s/%s" % (name.encode(), check.encode()): check for check in checks}
 
     def serves(self, path: bytes) -> bool:
@@ -166,7 +166,7 @@ class ChecksPage(Page):
             if unknown := excluded - set(self._checks_by_path.values()) - {""}:
                 _log.warn(
                     "ignoring unknown names in ?exclude=: /{page} has no such checks: {names}",
-                    page=self._name,
+                    page=self._endpoint_name,
                     names=sorted(unknown),
                 )
         return respond_later(
@@ -179,7 +179,7 @@ class ChecksPage(Page):
         lines, healthy = "", True
         for check, outcome in running:
             reason = await outcome
-            self._results.add(self._name, check, not reason)
+            self._probe_results.add(self._endpoint_name, check, not reason)
             healthy = healthy and not reason
             if reason:
                 lines += f"[-]{check} failed: {reason}\n"
@@ -201,6 +201,6 @@ def probes(member: EtcdServer, results: ProbeResults) -> list[Page]:
     """Build a member's health endpoints."""
     return [
         HealthPage(member, results),
-        ChecksPage(member, results, "livez", ["serializable_read"]),
-        ChecksPage(member, results, "readyz", list(CHECKS)),
+        HealthChecksPage(member, results, "livez", ["serializable_read"]),
+        HealthChecksPage(member, results, "readyz", list(CHECKS)),
     ]

@@ -17,7 +17,7 @@ from twistedetcd.api.http.cors import OriginPolicy
 from twistedetcd.api.http.debug import DebugPages
 from twistedetcd.api.http.gateway.resource import Gateway
 from twistedetcd.api.http.page import Page, error, respond_later, text
-from twistedetcd.api.http.peer_routes import rpc_pages
+from twistedetcd.api.http.peer_routes import peer_rpc_endpoints
 from twistedetcd.api.http.probes import ProbeResults, failure_reason, probes
 from twistedetcd.api.metrics import CONTENT_TYPE, Metrics
 from twistedetcd.api.security.identity import Tokens
@@ -25,7 +25,7 @@ from twistedetcd.config import ETCD_VERSION
 from twistedetcd.errors import MemberError
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.http1.site import IGNORED_BODY_BYTES_MAX as IGNORED_BODY_BYTES_MAX
-from twistedetcd.protocols.http1.site import BodyPolicy, BoundedSite
+from twistedetcd.protocols.http1.site import BodyLimitingSite, RequestBodyPolicy
 from twistedetcd.server.member import EtcdServer
 
 _API_PREFIX = b"/v3"
@@ -142,11 +142,13 @@ def site(
             raise MemberError(f"HTTP endpoint {name.decode()!r} is built in; choose another path")
         root.putChild(name, page)
     if gateway is None:
-        return BoundedSite(root, clock, BodyPolicy(tuple(prefixes), body_bytes_max))
-    return BoundedSite(
+        return BodyLimitingSite(root, clock, RequestBodyPolicy(tuple(prefixes), body_bytes_max))
+    return BodyLimitingSite(
         root,
         clock,
-        BodyPolicy((_API_PREFIX, *prefixes), max(gateway.body_bytes_max, body_bytes_max), gateway.is_stream),
+        RequestBodyPolicy(
+            (_API_PREFIX, *prefixes), max(gateway.body_bytes_max, body_bytes_max), gateway.is_stream
+        ),
     )
 
 
@@ -163,7 +165,7 @@ def metrics_site(
         *probes(member, results),
         _MetricsPage(member, Metrics(member, counters, feature_gates, results, *collectors)),
     ]
-    return BoundedSite(_RootResource(member, pages, None), clock)
+    return BodyLimitingSite(_RootResource(member, pages, None), clock)
 
 
 class _PeerRootResource(Resource):
@@ -182,11 +184,13 @@ def peer_site(member: EtcdServer, clock: IReactorTime, tokens: Tokens | None = N
     """
     Build the peer port's site: ``/members``, ``/version`` and ``/downgrade/enabled``.
 
-    With ``tokens``, it also serves the peer RPCs of etcd members; see `rpc_pages`.
+    With ``tokens``, it also serves the peer RPCs of etcd members; see `peer_rpc_endpoints`.
     """
     pages = [_MembersPage(member), _VersionPage(member), _DowngradePage(member)]
     if tokens is not None:
-        pages += rpc_pages(member, tokens)
-    return BoundedSite(
-        _PeerRootResource(member, pages), clock, BodyPolicy((b"/leases", b"/members"), IGNORED_BODY_BYTES_MAX)
+        pages += peer_rpc_endpoints(member, tokens)
+    return BodyLimitingSite(
+        _PeerRootResource(member, pages),
+        clock,
+        RequestBodyPolicy((b"/leases", b"/members"), IGNORED_BODY_BYTES_MAX),
     )

@@ -16,7 +16,7 @@ from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 
 OVERVIEW_RPC, TOP_RPC = "overview", "top"
-SAMPLE_SECONDS = 1.0
+TRAFFIC_SAMPLE_SECONDS = 1.0
 PEER_RESPONSE_TIMEOUT_SECONDS = 1.0
 IN_FLIGHT_CALLS_MAX = 32
 """Maximum concurrent cluster-wide Inspect calls, so that they cannot crowd out lease peer RPCs."""
@@ -28,14 +28,18 @@ class ClusterInspectionAPI:
     def __init__(self, member: EtcdServer, clients: ClientTraffic) -> None:
         self._member = member
         self._client_traffic = clients
-        self._in_flight = 0
+        self._calls_in_flight = 0
         self._peers = member.clustering.peers
         self._peers.rpc_handlers[OVERVIEW_RPC] = self._local_overview
-        self._peers.rpc_handlers[TOP_RPC] = self._local_top
+        self._peers.rpc_handlers[TOP_RPC] = self._local_top_clients
 
     def methods(self) -> dict[str, Method]:
         def handle(call: ServerCall, raw: bytes, request: Any) -> None:
-            responding = self._top() if isinstance(request, pb.TopRequest) else self._overview()
+            responding = (
+                self._cluster_top_clients()
+                if isinstance(request, pb.TopRequest)
+                else self._cluster_overview()
+            )
             respond_from_deferred(call, Deferred.fromCoroutine(responding))
 
         return {
@@ -45,20 +49,20 @@ class ClusterInspectionAPI:
 
     async def _call_all_members(self, kind: str, seconds: float) -> list[tuple[Member, tuple[bool, Any]]]:
         """Send a peer RPC to all members; return each member, a success flag, and its response or failure."""
-        if self._in_flight >= IN_FLIGHT_CALLS_MAX:
-            raise self._member.refusals.refuse("cluster_inspections")
+        if self._calls_in_flight >= IN_FLIGHT_CALLS_MAX:
+            raise self._member.overload_rejections.refuse("cluster_inspections")
         members = sorted(self._member.cluster.members, key=lambda member: member.name)
         requests = [self._peers.ask(member.id, kind, b"", seconds) for member in members]
-        self._in_flight += 1
+        self._calls_in_flight += 1
         results = await DeferredList(requests, consumeErrors=True)
-        self._in_flight -= 1
+        self._calls_in_flight -= 1
         return list(zip(members, results, strict=True))
 
-    def _with_header(self, response: pb.OverviewResponse | pb.TopResponse) -> bytes:
+    def _encode_with_header(self, response: pb.OverviewResponse | pb.TopResponse) -> bytes:
         member = self._member
         return member.header.field(member.store.revision, member.applied_term) + response.SerializeToString()
 
-    async def _overview(self) -> bytes:
+    async def _cluster_overview(self) -> bytes:
         results = await self._call_all_members(OVERVIEW_RPC, PEER_RESPONSE_TIMEOUT_SECONDS)
         response = pb.OverviewResponse(
             leader=self._member.node.raft.lead,
@@ -71,9 +75,9 @@ class ClusterInspectionAPI:
             )
             if responded:
                 row.MergeFromString(result)
-            elif not _is_unsupported(result.value) or self._peers.active_since(member.id) is None:
+            elif not _is_unimplemented_error(result.value) or self._peers.active_since(member.id) is None:
                 row.error = result.getErrorMessage() or "no response"
-        return self._with_header(response)
+        return self._encode_with_header(response)
 
     def _local_overview(self, body: bytes) -> Deferred[bytes]:
         member = self._member
@@ -81,24 +85,24 @@ class ClusterInspectionAPI:
             applied_index=member.applied_index,
             size_bytes=member.pending.size_bytes(),
             used_bytes=member.pending.size_in_use_bytes(),
-            quota_bytes=member.quota.reported_bytes,
+            quota_bytes=member.quota.reported_quota_bytes,
             requests=self._client_traffic.requests,
         )
         return succeed(overview.SerializeToString())
 
-    async def _top(self) -> bytes:
+    async def _cluster_top_clients(self) -> bytes:
         response = pb.TopResponse()
         for member, (responded, result) in await self._call_all_members(
-            TOP_RPC, SAMPLE_SECONDS + PEER_RESPONSE_TIMEOUT_SECONDS
+            TOP_RPC, TRAFFIC_SAMPLE_SECONDS + PEER_RESPONSE_TIMEOUT_SECONDS
         ):
             if responded:
                 response.MergeFromString(result)
             else:
                 response.missing_members.append(member.name or f"{member.id:x}")
         response.clients.sort(key=load_sort_key, reverse=True)
-        return self._with_header(response)
+        return self._encode_with_header(response)
 
-    def _local_top(self, body: bytes) -> Deferred[bytes]:
+    def _local_top_clients(self, body: bytes) -> Deferred[bytes]:
         member, before, start_time = self._member, self._client_traffic.sample(), self._member.clock.seconds()
         sampled: Deferred[bytes] = Deferred()
 
@@ -114,10 +118,10 @@ class ClusterInspectionAPI:
             timer.cancel()
             sampled.errback(error)
 
-        timer = member.clock.callLater(SAMPLE_SECONDS, report)
+        timer = member.clock.callLater(TRAFFIC_SAMPLE_SECONDS, report)
         member.streams.add(abort, TOP_RPC, False)
         return sampled
 
 
-def _is_unsupported(error: BaseException) -> bool:
+def _is_unimplemented_error(error: BaseException) -> bool:
     return isinstance(error, EtcdError) and error.code is Code.UNIMPLEMENTED

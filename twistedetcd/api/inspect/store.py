@@ -18,12 +18,12 @@ from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 
-ROWS_DEFAULT = 100
-ROWS_MAX = 1000
-DEPTH_MAX = 16
-REVISIONS_MAX = 10_000
+RESULT_ROWS_DEFAULT = 100
+RESULT_ROWS_MAX = 1000
+USAGE_DEPTH_MAX = 16
+REVISIONS_PER_REQUEST_MAX = 10_000
 
-Query = Callable[[StoreInspection, Any], Work[Any]]
+InspectionQuery = Callable[[StoreInspection, Any], Work[Any]]
 
 
 class StoreInspectionAPI:
@@ -38,21 +38,31 @@ class StoreInspectionAPI:
     def methods(self) -> dict[str, Method]:
         member = self._member
         return {
-            "Browse": unary_method(member, pb.BrowseRequest, partial(self._handle, self._browse)),
-            "Changes": unary_method(member, pb.ChangesRequest, partial(self._handle, self._changes)),
-            "Usage": unary_method(member, pb.UsageRequest, partial(self._handle, self._usage)),
+            "Browse": unary_method(member, pb.BrowseRequest, partial(self._handle_query, self._browse_keys)),
+            "Changes": unary_method(
+                member, pb.ChangesRequest, partial(self._handle_query, self._list_key_changes)
+            ),
+            "Usage": unary_method(
+                member, pb.UsageRequest, partial(self._handle_query, self._usage_by_prefix)
+            ),
             "Times": unary_method(member, pb.TimesRequest, self._handle_revision_times),
         }
 
-    def _handle(self, query: Query, call: ServerCall, raw: bytes, request: Any) -> None:
+    def _handle_query(self, query: InspectionQuery, call: ServerCall, raw: bytes, request: Any) -> None:
         def on_authorized(caller: Caller | None) -> None:
             serve_read(
-                self._member, call, partial(self._read, query, request, caller), [request], is_inspection=True
+                self._member,
+                call,
+                partial(self._execute_query, query, request, caller),
+                [request],
+                is_inspection=True,
             )
 
         respond_from_deferred(call, self._access.authorize_linearizable(call, check_user), on_authorized)
 
-    def _read(self, query: Query, request: Any, caller: Caller | None) -> Work[list[bytes]]:
+    def _execute_query(
+        self, query: InspectionQuery, request: Any, caller: Caller | None
+    ) -> Work[list[bytes]]:
         auth = self._access.auth
         inspection = self._store.inspect(auth.permitted_ranges(caller, READ))
         header, view = self._header(), self._store.read()
@@ -68,14 +78,16 @@ class StoreInspectionAPI:
     def _effective_revision(self, revision: int) -> int:
         return revision if 0 < revision < self._store.revision else self._store.revision
 
-    def _browse(self, inspection: StoreInspection, request: pb.BrowseRequest) -> Work[pb.BrowseResponse]:
+    def _browse_keys(self, inspection: StoreInspection, request: pb.BrowseRequest) -> Work[pb.BrowseResponse]:
         self._store.check_revision(request.revision)
         main_revision = self._effective_revision(request.revision)
         return inspection.browse(
             request.prefix, request.start, request.search, main_revision, _row_limit(request.limit)
         )
 
-    def _changes(self, inspection: StoreInspection, request: pb.ChangesRequest) -> Work[pb.ChangesResponse]:
+    def _list_key_changes(
+        self, inspection: StoreInspection, request: pb.ChangesRequest
+    ) -> Work[pb.ChangesResponse]:
         query = request.key, self._effective_revision(request.revision), _row_limit(request.limit)
         if request.is_prefix:
             page = yield from inspection.prefix_changes(*query)
@@ -85,11 +97,15 @@ class StoreInspectionAPI:
             change.time_ms = self._revision_times.write_time_ms(change.revision)
         return page
 
-    def _usage(self, inspection: StoreInspection, request: pb.UsageRequest) -> Work[pb.UsageResponse]:
-        return inspection.usage(request.prefix, min(request.depth or 1, DEPTH_MAX), _row_limit(request.limit))
+    def _usage_by_prefix(
+        self, inspection: StoreInspection, request: pb.UsageRequest
+    ) -> Work[pb.UsageResponse]:
+        return inspection.usage(
+            request.prefix, min(request.depth or 1, USAGE_DEPTH_MAX), _row_limit(request.limit)
+        )
 
     def _handle_revision_times(self, call: ServerCall, raw: bytes, request: pb.TimesRequest) -> None:
-        if len(request.revisions) > REVISIONS_MAX:
+        if len(request.revisions) > REVISIONS_PER_REQUEST_MAX:
             raise RequestTooLargeError
 
         def on_authorized(caller: Caller | None) -> None:
@@ -98,7 +114,7 @@ class StoreInspectionAPI:
             response = pb.TimesResponse(
                 times_ms=map(times.write_time_ms, request.revisions),
                 revision=times.revision_at(target_ms),
-                oldest_time_ms=times.oldest_ms,
+                oldest_time_ms=times.oldest_sample_time_ms,
             )
             call.reply(self._header() + response.SerializeToString())
 
@@ -106,4 +122,4 @@ class StoreInspectionAPI:
 
 
 def _row_limit(limit: int) -> int:
-    return min(limit or ROWS_DEFAULT, ROWS_MAX)
+    return min(limit or RESULT_ROWS_DEFAULT, RESULT_ROWS_MAX)

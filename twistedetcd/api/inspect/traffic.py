@@ -9,16 +9,16 @@ from twistedetcd.api.security.identity import Identity
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.inspect_pb2 import ClientLoad
 from twistedetcd.protocols.grpc.calls import ServerCall
-from twistedetcd.protocols.grpc.counting import UNATTRIBUTED_TRAFFIC, Traffic
+from twistedetcd.protocols.grpc.counting import UNATTRIBUTED_TRAFFIC, ClientTrafficCounters
 
 CLIENTS_KEPT_AFTER_EVICTION = 1000
 """Pruning keeps this many of the busiest clients, plus any with watches; it runs after as many new ones."""
 REPORTED_CLIENTS_MAX = 100
 INVALID_TOKEN_USER = "(invalid token)"
-_ZERO_COUNTS = (0, 0, 0)
-_BYTES_PER_REQUEST = 4096  # a transfer of this size ranks like one request
+_ZERO_TRAFFIC_COUNTS = (0, 0, 0)
+_BYTES_PER_LOAD_POINT = 4096  # a transfer of this size ranks like one request
 
-Sample = Mapping[Traffic, tuple[int, int, int]]
+TrafficSample = Mapping[ClientTrafficCounters, tuple[int, int, int]]
 
 
 class ClientTraffic:
@@ -26,12 +26,12 @@ class ClientTraffic:
 
     def __init__(self, identity: Identity) -> None:
         self._identity = identity
-        self._clients: dict[tuple[str, str], Traffic] = {}
+        self._traffic_by_client: dict[tuple[str, str], ClientTrafficCounters] = {}
         self._clients_max = 2 * CLIENTS_KEPT_AFTER_EVICTION
-        self._sample_at_eviction: Sample = {}
-        self._evicted_requests = 0
+        self._traffic_at_last_eviction: TrafficSample = {}
+        self._evicted_request_count = 0
 
-    def traffic_of(self, call: ServerCall) -> Traffic:
+    def traffic_of(self, call: ServerCall) -> ClientTrafficCounters:
         """Return the traffic counters of the client that made an RPC."""
         if call.request.refusal is not None:
             return UNATTRIBUTED_TRAFFIC  # this includes JSON over HTTP/2, which the gateway counts
@@ -41,49 +41,53 @@ class ClientTraffic:
             user = INVALID_TOKEN_USER
         peer = call.connection.peer
         client = "in-process" if peer is None else getattr(peer, "host", "unix"), user
-        traffic = self._clients.get(client)
+        traffic = self._traffic_by_client.get(client)
         if traffic is None:
-            if len(self._clients) >= self._clients_max:
-                self._evict()
+            if len(self._traffic_by_client) >= self._clients_max:
+                self._evict_least_busy_clients()
             # A lagging member may recognize the token by the next call.
-            traffic = self._clients[client] = Traffic(is_stale=user == INVALID_TOKEN_USER)
+            traffic = self._traffic_by_client[client] = ClientTrafficCounters(
+                is_stale=user == INVALID_TOKEN_USER
+            )
         traffic.peer = peer
         return traffic
 
-    def _evict(self) -> None:
-        kept = set(self._busiest_clients(self._sample_at_eviction, CLIENTS_KEPT_AFTER_EVICTION))
-        for client, traffic in list(self._clients.items()):
+    def _evict_least_busy_clients(self) -> None:
+        kept = set(self._busiest_clients(self._traffic_at_last_eviction, CLIENTS_KEPT_AFTER_EVICTION))
+        for client, traffic in list(self._traffic_by_client.items()):
             if client not in kept and not traffic.watches:
                 traffic.is_stale = True
-                self._evicted_requests += traffic.requests
-                del self._clients[client]
-        self._clients_max = len(self._clients) + CLIENTS_KEPT_AFTER_EVICTION
-        self._sample_at_eviction = self.sample()
+                self._evicted_request_count += traffic.requests
+                del self._traffic_by_client[client]
+        self._clients_max = len(self._traffic_by_client) + CLIENTS_KEPT_AFTER_EVICTION
+        self._traffic_at_last_eviction = self.sample()
 
-    def _busiest_clients(self, since: Sample, count: int) -> list[tuple[str, str]]:
+    def _busiest_clients(self, since: TrafficSample, count: int) -> list[tuple[str, str]]:
         def load(client: tuple[str, str]) -> tuple[float, int]:
-            traffic = self._clients[client]
+            traffic = self._traffic_by_client[client]
             return _load_score(*_traffic_since(traffic, since)), traffic.requests
 
-        return nlargest(count, self._clients, key=load)
+        return nlargest(count, self._traffic_by_client, key=load)
 
     @property
     def requests(self) -> int:
         """The number of requests from all clients since the member started."""
-        return self._evicted_requests + sum(traffic.requests for traffic in self._clients.values())
+        return self._evicted_request_count + sum(
+            traffic.requests for traffic in self._traffic_by_client.values()
+        )
 
-    def sample(self) -> Sample:
+    def sample(self) -> TrafficSample:
         """Return a copy of the traffic counters, as a baseline from which `report` computes rates."""
         return {
             traffic: (traffic.requests, traffic.received_bytes, traffic.sent_bytes)
-            for traffic in self._clients.values()
+            for traffic in self._traffic_by_client.values()
         }
 
-    def report(self, since: Sample, seconds: float) -> list[ClientLoad]:
+    def report(self, since: TrafficSample, seconds: float) -> list[ClientLoad]:
         """Return the busiest clients, with their rates since a sample that was taken ``seconds`` ago."""
         rows = []
         for address, user in self._busiest_clients(since, REPORTED_CLIENTS_MAX):
-            traffic = self._clients[address, user]
+            traffic = self._traffic_by_client[address, user]
             requests, received, sent = (
                 round(increase / seconds) for increase in _traffic_since(traffic, since)
             )
@@ -111,9 +115,9 @@ def load_sort_key(row: ClientLoad) -> tuple[float, int]:
 
 
 def _load_score(requests: int, received_bytes: int, sent_bytes: int) -> float:
-    return requests + (received_bytes + sent_bytes) / _BYTES_PER_REQUEST
+    return requests + (received_bytes + sent_bytes) / _BYTES_PER_LOAD_POINT
 
 
-def _traffic_since(traffic: Traffic, since: Sample) -> tuple[int, int, int]:
-    requests, received, sent = since.get(traffic, _ZERO_COUNTS)
+def _traffic_since(traffic: ClientTrafficCounters, since: TrafficSample) -> tuple[int, int, int]:
+    requests, received, sent = since.get(traffic, _ZERO_TRAFFIC_COUNTS)
     return traffic.requests - requests, traffic.received_bytes - received, traffic.sent_bytes - sent

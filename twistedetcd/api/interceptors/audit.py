@@ -74,17 +74,17 @@ class JSONLines:
     """Writes records as JSON lines. Failed writes are dropped; the first of each series is logged."""
 
     def __init__(self, log: Log) -> None:
-        self._lines = log
-        self._is_dropping = False
+        self._audit_log = log
+        self._is_dropping_records = False
 
     def __call__(self, line: Mapping[str, Any]) -> None:
         try:
-            self._lines.write(json.dumps(line, separators=(",", ":")) + "\n")
-            self._is_dropping = False
+            self._audit_log.write(json.dumps(line, separators=(",", ":")) + "\n")
+            self._is_dropping_records = False
         except OSError as error:
-            if not self._is_dropping:
+            if not self._is_dropping_records:
                 _log.error("cannot write the audit log; dropping records: {error}", error=error)
-            self._is_dropping = True
+            self._is_dropping_records = True
 
 
 def in_debug_log(line: Mapping[str, Any]) -> None:
@@ -112,7 +112,7 @@ class Audit:
         self._record_sink = take
         self._identity = identity
         self._wall_clock = wall
-        self.now = now
+        self.monotonic_now = now
 
     def around(self, path: str, served: Method) -> Method:
         """Wrap a gRPC method so that its calls are recorded in the audit log."""
@@ -120,14 +120,20 @@ class Audit:
         is_txn = METHODS[path].request is TxnRequest
 
         def wrap_call(call: ServerCall, about: list[Any], raw: bytes = b"") -> Any:
-            user, start_time = self.user(call), self.now()
+            user, start_time = self.user(call), self.monotonic_now()
 
             def ended(code: Code, response_bytes: bytes) -> None:
                 result = "OK" if code is Code.OK else code.name
                 details = _txn_outcome(raw, response_bytes) if is_txn and code is Code.OK else {}
                 details["remote"] = client_address(call)
                 self.write(
-                    user, path, about, result, _revision(response_bytes), self.now() - start_time, **details
+                    user,
+                    path,
+                    about,
+                    result,
+                    _response_revision(response_bytes),
+                    self.monotonic_now() - start_time,
+                    **details,
                 )
 
             return EndingCall(call, ended, whole=is_txn)
@@ -208,7 +214,7 @@ def _executed_operations(request: TxnRequest, response: TxnResponse) -> Iterator
             yield summary
 
 
-def _revision(message: bytes) -> int:
+def _response_revision(message: bytes) -> int:
     """Return the revision in an encoded response's header, without parsing the rest of the response."""
     if message[:1] != b"\x0a":
         return 0

@@ -120,7 +120,7 @@ class ObservingReceiver:
         self._receiver.cancelled()
 
 
-class _IsolatedCall(_CallProxy):
+class _NonRaisingCall(_CallProxy):
     """
     A call whose response methods do not raise, whatever an interceptor has wrapped it in.
 
@@ -132,7 +132,7 @@ class _IsolatedCall(_CallProxy):
         self._clock = clock
         self.stream_receiver: Receiver | None = None
 
-    def _forward(self, name: str, *arguments: Any) -> Any:
+    def _call_without_raising(self, name: str, *arguments: Any) -> Any:
         try:
             return getattr(self._call, name)(*arguments)
         except Exception:
@@ -142,23 +142,23 @@ class _IsolatedCall(_CallProxy):
                 self._clock.callLater(0, self.stream_receiver.cancelled)  # it is in the middle of sending
             return 0
 
-    reply = partialmethod(_forward, "reply")
-    reply_in_parts = partialmethod(_forward, "reply_in_parts")
-    send = partialmethod(_forward, "send")
-    send_prefixed = partialmethod(_forward, "send_prefixed")
-    finish = partialmethod(_forward, "finish")
-    fail = partialmethod(_forward, "fail")
+    reply = partialmethod(_call_without_raising, "reply")
+    reply_in_parts = partialmethod(_call_without_raising, "reply_in_parts")
+    send = partialmethod(_call_without_raising, "send")
+    send_prefixed = partialmethod(_call_without_raising, "send_prefixed")
+    finish = partialmethod(_call_without_raising, "finish")
+    fail = partialmethod(_call_without_raising, "fail")
 
 
 def isolate_handler(served: Method, clock: IReactorTime) -> Method:
     """Protect a method's handler from exceptions in the call wrappers of the interceptors around it."""
 
     def unary(call: ServerCall, raw: bytes) -> None:
-        proxy: Any = _IsolatedCall(call, clock)
+        proxy: Any = _NonRaisingCall(call, clock)
         served.unary(proxy, raw)  # type: ignore[misc]
 
     def stream(call: ServerCall) -> Receiver:
-        proxy: Any = _IsolatedCall(call, clock)
+        proxy: Any = _NonRaisingCall(call, clock)
         proxy.stream_receiver = receiver = served.stream(proxy)  # type: ignore[misc]
         return receiver
 

@@ -32,8 +32,8 @@ class UserLimits:
     def __init__(self, per_second: int, identity: Identity, now: Callable[[], float]) -> None:
         self._requests_per_second = per_second
         self._identity = identity
-        self._now = now
-        self._buckets: dict[str, tuple[float, float]] = {}
+        self._monotonic_now = now
+        self._token_buckets_by_user: dict[str, tuple[float, float]] = {}
         """The leaky bucket of each user: its last update time and level."""
 
     def around(self, path: str, served: Method) -> Method:
@@ -60,11 +60,13 @@ class UserLimits:
             name = self._identity.caller(call).name
         except EtcdError:
             name = ""  # the handler rejects the invalid token
-        now = self._now()
-        updated_at, level = self._buckets.get(name, (now, 0.0))
+        now = self._monotonic_now()
+        updated_at, level = self._token_buckets_by_user.get(name, (now, 0.0))
         level = max(0.0, level - (now - updated_at) * self._requests_per_second)
         allowed = level + 1 <= self._requests_per_second
-        self._buckets[name] = (now, level + allowed)
-        if len(self._buckets) > 10_000:
-            self._buckets = {user: bucket for user, bucket in self._buckets.items() if now - bucket[0] < 1}
+        self._token_buckets_by_user[name] = (now, level + allowed)
+        if len(self._token_buckets_by_user) > 10_000:
+            self._token_buckets_by_user = {
+                user: bucket for user, bucket in self._token_buckets_by_user.items() if now - bucket[0] < 1
+            }
         return allowed

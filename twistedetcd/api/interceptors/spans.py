@@ -21,7 +21,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.interfaces import RunInThread
 
-SPANS_MAX = 4096
+QUEUED_SPANS_MAX = 4096
 """Capacity of the export queue; further spans are dropped."""
 BATCH_SPANS_MAX = 512
 EXPORT_INTERVAL_SECONDS = 0.2
@@ -40,11 +40,11 @@ class Collector:
     def __init__(self, address: str) -> None:
         reconnect = ("grpc.max_reconnect_backoff_ms", int(RECONNECT_SECONDS_MAX * 1000))
         self._channel = insecure_channel(address, options=[reconnect])
-        self._service = TraceServiceStub(self._channel)
+        self._trace_service_stub = TraceServiceStub(self._channel)
 
     def export(self, spans: Sequence[ReadableSpan]) -> None:
         """Send spans and block until they are accepted; raise ``RpcError`` otherwise."""
-        self._service.Export(encode_spans(spans), timeout=EXPORT_TIMEOUT_SECONDS)
+        self._trace_service_stub.Export(encode_spans(spans), timeout=EXPORT_TIMEOUT_SECONDS)
 
     def close(self) -> None:
         """Close the connection, failing any `export` in flight."""
@@ -62,39 +62,43 @@ class SpanQueue(SpanProcessor):
         clock: IReactorTime,
         run_in_thread: RunInThread,
     ) -> None:
-        self._export = export
+        self._export_batch = export
         self._clock = clock
         self._run_in_thread = run_in_thread
         self._queued_spans: list[ReadableSpan] = []
-        self._warned_at = -inf
+        self._last_warning_time = -inf
         # Not a LoopingCall, whose constructor installs the global reactor.
-        self._timer = clock.callLater(EXPORT_INTERVAL_SECONDS, self._tick)
+        self._export_timer = clock.callLater(EXPORT_INTERVAL_SECONDS, self._on_export_timer)
         self._export_lock = DeferredLock()
 
-    def _tick(self) -> None:
-        self._timer = self._clock.callLater(EXPORT_INTERVAL_SECONDS, self._tick)
+    def _on_export_timer(self) -> None:
+        self._export_timer = self._clock.callLater(EXPORT_INTERVAL_SECONDS, self._on_export_timer)
         if not self._export_lock.locked:
-            self._send()
+            self._export_under_lock()
 
     def on_end(self, span: ReadableSpan) -> None:
         """Queue a finished span, or drop it if the queue is full."""
-        if len(self._queued_spans) < SPANS_MAX:
+        if len(self._queued_spans) < QUEUED_SPANS_MAX:
             self._queued_spans.append(span)
         else:
-            self._warn(f"export queue is full ({SPANS_MAX} spans)")
+            self._log_throttled_warning(f"export queue is full ({QUEUED_SPANS_MAX} spans)")
 
     def finish(self) -> Deferred[None]:
         """Flush the queue and stop, within `FLUSH_TIMEOUT_SECONDS`."""
-        self._timer.cancel()
-        return self._send().addTimeout(FLUSH_TIMEOUT_SECONDS, self._clock).addErrback(self._on_flush_timeout)
+        self._export_timer.cancel()
+        return (
+            self._export_under_lock()
+            .addTimeout(FLUSH_TIMEOUT_SECONDS, self._clock)
+            .addErrback(self._on_flush_timeout)
+        )
 
     def close(self) -> None:
         """Discard the queued spans and stop exporting."""
         self._queued_spans.clear()
-        if self._timer.active():
-            self._timer.cancel()
+        if self._export_timer.active():
+            self._export_timer.cancel()
 
-    def _send(self) -> Deferred[None]:
+    def _export_under_lock(self) -> Deferred[None]:
         return self._export_lock.run(self._export_all)
 
     async def _export_all(self) -> None:
@@ -102,9 +106,9 @@ class SpanQueue(SpanProcessor):
         while self._queued_spans:
             batch = self._queued_spans[:BATCH_SPANS_MAX]
             try:
-                await self._run_in_thread(partial(self._export, batch))
+                await self._run_in_thread(partial(self._export_batch, batch))
             except RpcError as error:
-                self._warn(error.details())
+                self._log_throttled_warning(error.details())
                 if error.code() is StatusCode.UNAVAILABLE:
                     return
             except CancelledError:
@@ -115,11 +119,11 @@ class SpanQueue(SpanProcessor):
 
     def _on_flush_timeout(self, failure: Failure) -> None:
         failure.trap(TimeoutError)
-        self._warn("export timed out during shutdown")
+        self._log_throttled_warning("export timed out during shutdown")
         self._queued_spans.clear()
 
-    def _warn(self, reason: str) -> None:
+    def _log_throttled_warning(self, reason: str) -> None:
         now = self._clock.seconds()
-        if now - self._warned_at >= WARNING_INTERVAL_SECONDS:
-            self._warned_at = now
+        if now - self._last_warning_time >= WARNING_INTERVAL_SECONDS:
+            self._last_warning_time = now
             self._log.warn("trace collector is not accepting spans: {reason}", reason=reason)

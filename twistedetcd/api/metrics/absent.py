@@ -13,15 +13,15 @@ from prometheus_client.core import Metric
 from twistedetcd.api.metrics.families import counter, counters, gauge, histogram
 from twistedetcd.util.statistics import Histogram, disk_latency_histogram
 
-_HELP_TEXT = "Always zero; exported for compatibility with etcd."
-_GAUGES = (
+_ALWAYS_ZERO_HELP_TEXT = "Always zero; exported for compatibility with etcd."
+_ALWAYS_ZERO_GAUGES = (
     "etcd_grpc_proxy_cache_hits_total",
     "etcd_grpc_proxy_cache_keys_total",
     "etcd_grpc_proxy_cache_misses_total",
     "etcd_grpc_proxy_watchers_coalescing_total",
     "etcd_debugging_store_watchers",
 )
-_COUNTERS = (
+_ALWAYS_ZERO_COUNTERS = (
     "etcd_grpc_proxy_events_coalescing_total",
     "etcd_debugging_store_expires_total",
     "etcd_debugging_store_watch_requests_total",
@@ -30,7 +30,7 @@ _METRICS_BY_ACTION_LABEL = {
     "etcd_debugging_store_reads_total": ("getRecursive",),
     "etcd_debugging_store_writes_total": ("create", "set"),
 }
-_HISTOGRAMS = {
+_ALWAYS_EMPTY_HISTOGRAMS = {
     "etcd_debugging_disk_backend_commit_rebalance_duration_seconds": disk_latency_histogram(),
     "etcd_debugging_disk_backend_commit_spill_duration_seconds": disk_latency_histogram(),
     "etcd_debugging_snap_save_marshalling_duration_seconds": disk_latency_histogram(),
@@ -39,11 +39,11 @@ _HISTOGRAMS = {
 
 
 def collect() -> Iterator[Metric]:
-    for name in _GAUGES:
-        yield gauge(name, _HELP_TEXT, 0)
-    for name in _COUNTERS:
-        yield counter(name, _HELP_TEXT, 0)
+    for name in _ALWAYS_ZERO_GAUGES:
+        yield gauge(name, _ALWAYS_ZERO_HELP_TEXT, 0)
+    for name in _ALWAYS_ZERO_COUNTERS:
+        yield counter(name, _ALWAYS_ZERO_HELP_TEXT, 0)
     for name, actions in _METRICS_BY_ACTION_LABEL.items():
-        yield counters(name, _HELP_TEXT, [({"action": action}, 0) for action in actions])
-    for name, empty in _HISTOGRAMS.items():
-        yield histogram(name, _HELP_TEXT, empty)
+        yield counters(name, _ALWAYS_ZERO_HELP_TEXT, [({"action": action}, 0) for action in actions])
+    for name, empty in _ALWAYS_EMPTY_HISTOGRAMS.items():
+        yield histogram(name, _ALWAYS_ZERO_HELP_TEXT, empty)

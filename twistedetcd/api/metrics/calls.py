@@ -22,20 +22,20 @@ _STATUS_CODE_LABELS = {
 _STREAM_KIND_BY_METHOD = {"Watch": "watch", "LeaseKeepAlive": "lease-keepalive"}
 
 
-class Label(NamedTuple):
+class CallCounterKey(NamedTuple):
     """The key under which gRPC calls are counted."""
 
     path: str
     client_version: str
 
 
-def label(request: Request) -> Label | None:
+def label(request: Request) -> CallCounterKey | None:
     """Return a request's counter key, or ``None`` for an invalid request or unknown method."""
     path = (request.metadata(b":path") or b"").decode("latin-1")
     if path not in METHODS or request.refusal is not None:
         return None
     version = (request.metadata(b"client-api-version") or b"unknown").decode(errors="replace")
-    return Label(path, version[:CLIENT_VERSION_LENGTH_MAX])
+    return CallCounterKey(path, version[:CLIENT_VERSION_LENGTH_MAX])
 
 
 def collect(counters_: CallCounters) -> Iterator[Metric]:
@@ -45,7 +45,7 @@ def collect(counters_: CallCounters) -> Iterator[Metric]:
     handled: Counter[tuple[str, Code]] = Counter({(path, Code.OK): 0 for path in METHODS})
     versions: Counter[tuple[str, str]] = Counter()
     for key, totals in counters_.totals().items():
-        assert isinstance(key, Label), "these counters have other labels"
+        assert isinstance(key, CallCounterKey), "these counters have other labels"
         path, method = key.path, METHODS[key.path]
         started[path] += totals.started
         unary = _grpc_type(method) == "unary"
@@ -54,7 +54,7 @@ def collect(counters_: CallCounters) -> Iterator[Metric]:
         versions["unary" if unary else "stream", key.client_version] += totals.started
         for code, count in totals.handled.items():
             handled[path, code] += count
-    labels = {path: labels_of(method) for path, method in METHODS.items()}
+    labels = {path: grpc_method_labels(method) for path, method in METHODS.items()}
     for name, text, values in (
         ("grpc_server_started_total", "gRPC calls started.", started),
         ("grpc_server_msg_received_total", "gRPC messages received from clients.", received),
@@ -99,6 +99,6 @@ def _grpc_type(method: Method) -> str:
     return "server_stream" if method.server_streaming else "unary"
 
 
-def labels_of(method: Method) -> dict[str, str]:
+def grpc_method_labels(method: Method) -> dict[str, str]:
     """The labels that grpc-go's middleware gives a method."""
     return {"grpc_type": _grpc_type(method), "grpc_service": method.service, "grpc_method": method.name}

@@ -10,7 +10,7 @@ from prometheus_client.registry import Collector
 from zope.interface import implementer
 
 from twistedetcd.api.interceptors.completion import EndingCall, ObservingReceiver
-from twistedetcd.api.metrics.calls import labels_of
+from twistedetcd.api.metrics.calls import grpc_method_labels
 from twistedetcd.api.metrics.families import histograms
 from twistedetcd.errors import Code
 from twistedetcd.interfaces import ICallLink
@@ -28,13 +28,13 @@ class CallLatencyInterceptor(Collector):
     """An interceptor that measures call latency."""
 
     def __init__(self, now: Callable[[], float]) -> None:
-        self._now = now
-        self._histograms: dict[str, Histogram] = {}
+        self._monotonic_now = now
+        self._histograms_by_method: dict[str, Histogram] = {}
 
     def around(self, path: str, served: Method) -> Method:
         """Wrap a gRPC method to record its latency in a histogram."""
-        times = self._histograms[path] = Histogram.of_bounds(LATENCY_BUCKETS_SECONDS)
-        now = self._now
+        times = self._histograms_by_method[path] = Histogram.of_bounds(LATENCY_BUCKETS_SECONDS)
+        now = self._monotonic_now
 
         def wrap_call(call: ServerCall) -> Any:
             start_time = now()
@@ -61,5 +61,8 @@ class CallLatencyInterceptor(Collector):
         yield histograms(
             "grpc_server_handling_seconds",
             "Latency of gRPC calls.",
-            [(labels_of(METHODS[path]), times) for path, times in self._histograms.items()],
+            [
+                (grpc_method_labels(METHODS[path]), times)
+                for path, times in self._histograms_by_method.items()
+            ],
         )

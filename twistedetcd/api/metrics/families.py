@@ -57,7 +57,7 @@ def counter(name: str, help_text: str, value: float) -> Metric:
 
 
 def histograms(name: str, help_text: str, values: Iterable[tuple[Mapping[str, str], Histogram]]) -> Metric:
-    return distributions(
+    return histograms_from_buckets(
         name,
         help_text,
         ((labels, distribution.buckets(), distribution.total) for labels, distribution in values),
@@ -69,7 +69,7 @@ def histogram(name: str, help_text: str, value: Histogram) -> Metric:
     return histograms(name, help_text, [(NO_LABELS, value)])
 
 
-def distributions(
+def histograms_from_buckets(
     name: str, help_text: str, values: Iterable[tuple[Mapping[str, str], Sequence[tuple[float, int]], float]]
 ) -> Metric:
     """Build a histogram family from ``(labels, [(upper bound, cumulative count), ...], sum)`` tuples."""

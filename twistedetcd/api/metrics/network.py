@@ -6,7 +6,14 @@ from collections.abc import Iterator, Mapping
 
 from prometheus_client.core import Metric
 
-from twistedetcd.api.metrics.families import counters, distributions, gauge, gauges, histogram, histograms
+from twistedetcd.api.metrics.families import (
+    counters,
+    gauge,
+    gauges,
+    histogram,
+    histograms,
+    histograms_from_buckets,
+)
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.storage.snapshot_stats import SnapshotStats, merge_histograms
 
@@ -31,7 +38,7 @@ def collect(member: EtcdServer) -> Iterator[Metric]:
     yield histogram(
         "etcd_disk_backend_snapshot_duration_seconds",
         "Time to stream a snapshot to a client.",
-        member.snapshot_transfer.download_times,
+        member.snapshot_transfer.download_duration_histogram,
     )
     yield gauge(
         "etcd_server_snapshot_apply_in_progress_total",
@@ -73,7 +80,7 @@ def _peer_traffic_metrics(member: EtcdServer, local_id: str) -> Iterator[Metric]
         "Truncated or malformed transmissions from each peer.",
         [({"From": name}, peer.received_failures) for name, peer in peers.items() if peer.received_failures],
     )
-    yield distributions(
+    yield histograms_from_buckets(
         "etcd_network_peer_round_trip_time_seconds",
         "Round-trip time to each peer.",
         [({"To": name}, peer.round_trips, peer.round_trip_seconds) for name, peer in peers.items()],
@@ -100,5 +107,5 @@ def _snapshot_transfer_metrics(
     yield histograms(
         f"{prefix}_total_duration_seconds",
         "Snapshot transfer time.",
-        [(labels, stats.times) for labels, stats in labelled_stats],
+        [(labels, stats.duration_histogram) for labels, stats in labelled_stats],
     )

@@ -23,9 +23,9 @@ class MemberCollector(Collector):
         self, member: EtcdServer, counters: CallCounters | None = None, feature_gates: Sequence[str] = ()
     ) -> None:
         self._member = member
-        self._counters = counters or CallCounters()
+        self._call_counters = counters or CallCounters()
         self._feature_gates = feature_gates
-        self._collection_count = 0
+        self._scrape_count = 0
 
     def describe(self) -> list[Metric]:
         """Return no metrics: a member may not have started when its collector is registered."""
@@ -33,21 +33,21 @@ class MemberCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Read the member's current state; a family without any series is left out, as by etcd."""
-        return (family for family in self._families() if family.samples)
+        return (family for family in self._metric_families() if family.samples)
 
-    def _families(self) -> Iterator[Metric]:
+    def _metric_families(self) -> Iterator[Metric]:
         member = self._member
         yield from server.collect(member, self._feature_gates)
         yield from storage.collect(member)
         yield from network.collect(member)
-        yield from calls.collect(self._counters)
+        yield from calls.collect(self._call_counters)
         yield from process.collect()
         yield from absent.collect()
-        self._collection_count += 1
+        self._scrape_count += 1
         yield counters(
             "promhttp_metric_handler_requests_total",
             "Scrapes of the metrics endpoint.",
-            [({"code": "200"}, self._collection_count)],
+            [({"code": "200"}, self._scrape_count)],
         )
         yield gauge("promhttp_metric_handler_requests_in_flight", "Metrics scrapes in flight.", 1)
 

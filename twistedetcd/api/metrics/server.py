@@ -18,7 +18,7 @@ from twistedetcd.interfaces import ILeaseObservatory
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.stalls import BACKEND_STALL, WAL_STALL
 
-_OPERATIONS = {
+_OP_LABEL_BY_REQUEST_KIND = {
     kinds.PUT: "Put",
     kinds.DELETE_RANGE: "DeleteRange",
     kinds.TXN: "Txn",
@@ -101,19 +101,25 @@ def _raft_metrics(member: EtcdServer) -> Iterator[Metric]:
 
 
 def _request_metrics(member: EtcdServer) -> Iterator[Metric]:
-    times = member.apply_loop.apply_times
+    times = member.apply_loop.apply_latency
     yield histograms(
         "etcd_server_apply_duration_seconds",
         "Time to apply a committed request, averaged per batch.",
         [
             (
-                {"version": "v3", "op": _OPERATIONS.get(kind, kind), "success": str(succeeded).lower()},
+                {
+                    "version": "v3",
+                    "op": _OP_LABEL_BY_REQUEST_KIND.get(kind, kind),
+                    "success": str(succeeded).lower(),
+                },
                 durations,
             )
             for (kind, succeeded), durations in sorted(times.histograms.items())
         ],
     )
-    yield counter("etcd_server_slow_apply_total", "Requests that took longer than 100 ms.", times.slow_count)
+    yield counter(
+        "etcd_server_slow_apply_total", "Requests that took longer than 100 ms.", times.slow_request_count
+    )
     yield histograms(
         "etcd_server_range_duration_seconds",
         "Time to execute a linearizable read, averaged per batch.",
@@ -122,7 +128,7 @@ def _request_metrics(member: EtcdServer) -> Iterator[Metric]:
 
 
 def _overload_metrics(member: EtcdServer) -> Iterator[Metric]:
-    stalls = member.stalls
+    stalls = member.stall_monitor
     yield gauges(
         "twistedetcd_storage_stalled",
         "1 while a write to the WAL or the backend is stalled.",
@@ -139,12 +145,12 @@ def _overload_metrics(member: EtcdServer) -> Iterator[Metric]:
     yield counters(
         "twistedetcd_requests_refused_total",
         "Requests refused for load, by limit.",
-        [({"limit": limit}, count) for limit, count in sorted(member.refusals.counts.items())],
+        [({"limit": limit}, count) for limit, count in sorted(member.overload_rejections.counts.items())],
     )
 
 
 def _lease_metrics(member: EtcdServer) -> Iterator[Metric]:
-    times, lessor = member.apply_loop.apply_times, member.leases.lessor
+    times, lessor = member.apply_loop.apply_latency, member.leases.lessor
     granted, revoked = times.count(kinds.LEASE_GRANT), times.count(kinds.LEASE_REVOKE)
     yield counter("etcd_debugging_lease_granted_total", "Leases granted.", granted)
     yield counter("etcd_debugging_lease_revoked_total", "Leases revoked.", revoked)
@@ -163,11 +169,13 @@ def _watch_metrics(member: EtcdServer) -> Iterator[Metric]:
     streams = member.streams.count(STREAM_KIND)
     yield gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", streams)
     yield gauge("etcd_debugging_mvcc_watcher_total", "Active watches.", watches.count)
-    yield gauge("etcd_debugging_mvcc_slow_watcher_total", "Watches that lag behind.", watches.lagging_count)
+    yield gauge(
+        "etcd_debugging_mvcc_slow_watcher_total", "Watches that lag behind.", watches.lagging_watch_count
+    )
     yield counter(
         "etcd_debugging_mvcc_events_total", "Events delivered to watches.", watches.delivered_event_count
     )
-    waiting = watches.unpublished_count
+    waiting = watches.unpublished_revision_count
     yield gauge("etcd_debugging_mvcc_pending_events_total", "Watch events awaiting delivery.", waiting)
 
 

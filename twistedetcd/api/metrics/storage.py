@@ -37,8 +37,14 @@ def _key_metrics(member: EtcdServer) -> Iterator[Metric]:
     yield gauge(
         "etcd_debugging_mvcc_total_put_size_in_bytes", "Total bytes put.", member.pending.written_bytes
     )
-    yield histogram("etcd_mvcc_hash_rev_duration_seconds", "Time to hash the keys.", member.hashes.times)
-    yield histogram("etcd_mvcc_hash_duration_seconds", "Time to hash the store.", member.hashes.times)
+    yield histogram(
+        "etcd_mvcc_hash_rev_duration_seconds",
+        "Time to hash the keys.",
+        member.store_hasher.duration_histogram,
+    )
+    yield histogram(
+        "etcd_mvcc_hash_duration_seconds", "Time to hash the store.", member.store_hasher.duration_histogram
+    )
 
 
 def _backend_metrics(member: EtcdServer) -> Iterator[Metric]:
@@ -47,7 +53,7 @@ def _backend_metrics(member: EtcdServer) -> Iterator[Metric]:
     yield gauge(
         "etcd_mvcc_db_total_size_in_use_in_bytes", "Backend bytes in use.", pending.size_in_use_bytes()
     )
-    yield gauge("etcd_server_quota_backend_bytes", "Backend size quota.", member.quota.reported_bytes)
+    yield gauge("etcd_server_quota_backend_bytes", "Backend size quota.", member.quota.reported_quota_bytes)
     times = member.committer.commit_times
     yield histogram("etcd_disk_backend_commit_duration_seconds", "Backend commit latency.", times)
     yield histogram(
@@ -57,7 +63,9 @@ def _backend_metrics(member: EtcdServer) -> Iterator[Metric]:
 
 def _defragmentation_metrics(member: EtcdServer) -> Iterator[Metric]:
     job = member.defragmentation
-    running, times = (False, defragmentation_histogram()) if job is None else (job.running, job.times)
+    running, times = (
+        (False, defragmentation_histogram()) if job is None else (job.running, job.duration_histogram)
+    )
     yield gauge("etcd_disk_defrag_inflight", "Whether the backend is being defragmented.", running)
     yield histogram("etcd_disk_backend_defrag_duration_seconds", "Time to defragment the backend.", times)
 
@@ -68,14 +76,14 @@ def _wal_metrics(member: EtcdServer) -> Iterator[Metric]:
         yield histogram("etcd_disk_wal_write_duration_seconds", "WAL write latency.", wal.write_seconds)
         yield histogram("etcd_disk_wal_fsync_duration_seconds", "WAL fsync latency.", wal.sync_seconds)
         yield gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.", wal.written_bytes)
-    times = member.snapshots.save_times
+    times = member.snapshots.save_duration_histogram
     yield histogram("etcd_snap_fsync_duration_seconds", "Time to write and sync raft's snapshots.", times)
     yield histogram("etcd_debugging_snap_save_total_duration_seconds", "Time to save a Raft snapshot.", times)
 
 
 def _compaction_metrics(member: EtcdServer) -> Iterator[Metric]:
     compactions = member.compactions
-    finished = compactions.finished_at
+    finished = compactions.last_finished_at
     # Convert monotonic time to Unix time.
     finished_unix_time = 0.0 if finished is None else time.time() - member.clock.seconds() + finished
     yield gauge(
@@ -84,10 +92,10 @@ def _compaction_metrics(member: EtcdServer) -> Iterator[Metric]:
     yield histogram(
         "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
         "Duration of one compaction batch.",
-        compactions.slice_milliseconds,
+        compactions.slice_ms_histogram,
     )
     yield histogram(
         "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
         "Duration of a compaction, including pauses.",
-        compactions.total_milliseconds,
+        compactions.duration_ms_histogram,
     )

@@ -17,10 +17,10 @@ from twisted.logger import Logger
 
 from twistedetcd.api.calls import respond_from_deferred, unary_method
 from twistedetcd.api.security.access import Access
-from twistedetcd.api.security.passwords import Passwords, check_length
+from twistedetcd.api.security.passwords import Passwords, check_password_length
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.users import etcd_password_hash
-from twistedetcd.auth.permissions import STABLE_SORT_MAX, is_ambiguous_grant
+from twistedetcd.auth.permissions import STABLE_SORT_MAX, grant_may_diverge_from_etcd
 from twistedetcd.auth.store import ROOT, Caller
 from twistedetcd.errors import (
     AuthFailedError,
@@ -35,7 +35,7 @@ from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import DeferredWaiter
 
-_ALL_KEYS = Permission(permType=Permission.READWRITE, range_end=b"\0")
+_ALL_KEYS_PERMISSION = Permission(permType=Permission.READWRITE, range_end=b"\0")
 """The root role's permission, as etcd reports it."""
 
 
@@ -55,28 +55,36 @@ class AuthAPI:
         pb = rpc_pb2
         return {
             "Authenticate": unary_method(self._member, pb.AuthenticateRequest, self.authenticate),
-            "AuthStatus": self._read_method(pb.AuthStatusRequest, self._check_root, self._status),
-            "AuthEnable": self._change_method(pb.AuthEnableRequest, kinds.AUTH_ENABLE),
-            "AuthDisable": self._change_method(pb.AuthDisableRequest, kinds.AUTH_DISABLE),
+            "AuthStatus": self._build_auth_read_rpc(
+                pb.AuthStatusRequest, self._check_root, self._auth_status
+            ),
+            "AuthEnable": self._build_auth_change_rpc(pb.AuthEnableRequest, kinds.AUTH_ENABLE),
+            "AuthDisable": self._build_auth_change_rpc(pb.AuthDisableRequest, kinds.AUTH_DISABLE),
             "UserAdd": unary_method(self._member, pb.AuthUserAddRequest, self.user_add),
-            "UserGet": self._read_method(pb.AuthUserGetRequest, self._check_self_or_root, self._user_get),
-            "UserList": self._read_method(pb.AuthUserListRequest, self._check_root, self._user_list),
-            "UserDelete": self._change_method(pb.AuthUserDeleteRequest, kinds.AUTH_USER_DELETE),
+            "UserGet": self._build_auth_read_rpc(
+                pb.AuthUserGetRequest, self._check_self_or_root, self._user_get
+            ),
+            "UserList": self._build_auth_read_rpc(pb.AuthUserListRequest, self._check_root, self._user_list),
+            "UserDelete": self._build_auth_change_rpc(pb.AuthUserDeleteRequest, kinds.AUTH_USER_DELETE),
             "UserChangePassword": unary_method(
                 self._member, pb.AuthUserChangePasswordRequest, self.user_change_password
             ),
-            "UserGrantRole": self._change_method(pb.AuthUserGrantRoleRequest, kinds.AUTH_USER_GRANT_ROLE),
-            "UserRevokeRole": self._change_method(pb.AuthUserRevokeRoleRequest, kinds.AUTH_USER_REVOKE_ROLE),
-            "RoleAdd": self._change_method(pb.AuthRoleAddRequest, kinds.AUTH_ROLE_ADD),
-            "RoleGet": self._read_method(
+            "UserGrantRole": self._build_auth_change_rpc(
+                pb.AuthUserGrantRoleRequest, kinds.AUTH_USER_GRANT_ROLE
+            ),
+            "UserRevokeRole": self._build_auth_change_rpc(
+                pb.AuthUserRevokeRoleRequest, kinds.AUTH_USER_REVOKE_ROLE
+            ),
+            "RoleAdd": self._build_auth_change_rpc(pb.AuthRoleAddRequest, kinds.AUTH_ROLE_ADD),
+            "RoleGet": self._build_auth_read_rpc(
                 pb.AuthRoleGetRequest, self._check_role_holder_or_root, self._role_get
             ),
-            "RoleList": self._read_method(pb.AuthRoleListRequest, self._check_root, self._role_list),
-            "RoleDelete": self._change_method(pb.AuthRoleDeleteRequest, kinds.AUTH_ROLE_DELETE),
+            "RoleList": self._build_auth_read_rpc(pb.AuthRoleListRequest, self._check_root, self._role_list),
+            "RoleDelete": self._build_auth_change_rpc(pb.AuthRoleDeleteRequest, kinds.AUTH_ROLE_DELETE),
             "RoleGrantPermission": unary_method(
                 self._member, pb.AuthRoleGrantPermissionRequest, self._grant_permission
             ),
-            "RoleRevokePermission": self._change_method(
+            "RoleRevokePermission": self._build_auth_change_rpc(
                 pb.AuthRoleRevokePermissionRequest, kinds.AUTH_ROLE_REVOKE_PERMISSION
             ),
         }
@@ -89,7 +97,7 @@ class AuthAPI:
         )
 
     async def _authenticate(self, call: ServerCall, name: str, password: str) -> bytes:
-        await self._member.caught_up()
+        await self._member.wait_for_read_index()
         while True:
             if not self._auth.enabled:
                 raise AuthNotEnabledError
@@ -114,7 +122,7 @@ class AuthAPI:
 
     # Changes.
 
-    def _change_method(self, request_class: Any, kind: str) -> Method:
+    def _build_auth_change_rpc(self, request_class: Any, kind: str) -> Method:
         """Build the gRPC method for an auth change whose request is proposed to Raft unmodified."""
         return unary_method(self._member, request_class, partial(self._propose_change, kind))
 
@@ -149,11 +157,11 @@ class AuthAPI:
         """
         if call.done:
             raise CancelledError
-        await self._member.caught_up()
+        await self._member.wait_for_read_index()
         permissions = (
             self._auth.role(request.name).keyPermission if request.name in self._auth.roles() else ()
         )
-        if is_ambiguous_grant(permissions, request.perm):
+        if grant_may_diverge_from_etcd(permissions, request.perm):
             self._member.clustering.etcd_members.reject_if_any_etcd(
                 f"may store a different role if it has more than {STABLE_SORT_MAX} permissions and some have "
                 "the same start key: use another role"
@@ -177,7 +185,7 @@ class AuthAPI:
             self._propose_change(kinds.AUTH_USER_CHANGE_PASSWORD, call, request.SerializeToString(), request)
 
     def _authorize_and_hash(self, kind: str, call: ServerCall, request: Any) -> None:
-        check_length(request.password)
+        check_password_length(request.password)
         self._access.require_root(call, lambda: self._hash_password(kind, call, request))
 
     def _hash_password(self, kind: str, call: ServerCall, request: Any) -> None:
@@ -189,7 +197,7 @@ class AuthAPI:
 
     # Reads.
 
-    def _read_method(
+    def _build_auth_read_rpc(
         self,
         request_class: Any,
         check: Callable[[Caller, Any], None],
@@ -199,7 +207,7 @@ class AuthAPI:
 
         async def read_when_caught_up(call: ServerCall, request: Any) -> bytes:
             member = self._member
-            await member.caught_up()
+            await member.wait_for_read_index()
             if self._auth.enabled:
                 check(self._access.identity.caller(call), request)
             header = member.header.field(member.store.revision, member.applied_term)
@@ -223,7 +231,7 @@ class AuthAPI:
         if not self._auth.has_role(caller.name, request.role):
             self._auth.check_root_role(caller)
 
-    def _status(self, request: Any) -> Message:
+    def _auth_status(self, request: Any) -> Message:
         return rpc_pb2.AuthStatusResponse(enabled=self._auth.enabled, authRevision=self._auth.revision)
 
     def _user_get(self, request: Any) -> Message:
@@ -234,7 +242,9 @@ class AuthAPI:
 
     def _role_get(self, request: Any) -> Message:
         role = self._auth.role(request.role)
-        return rpc_pb2.AuthRoleGetResponse(perm=[_ALL_KEYS] if request.role == ROOT else role.keyPermission)
+        return rpc_pb2.AuthRoleGetResponse(
+            perm=[_ALL_KEYS_PERMISSION] if request.role == ROOT else role.keyPermission
+        )
 
     def _role_list(self, request: Any) -> Message:
         return rpc_pb2.AuthRoleListResponse(roles=self._auth.roles())

@@ -72,7 +72,7 @@ def check_txn(transaction: Transaction, operations_max: int) -> None:
         if len(branch) > 1 or (branch and branch[0][0] == TXN):
             kinds = dict(branch)
             if TXN in kinds or DELETE_RANGE in kinds:
-                _check_intervals(branch)
+                _check_write_conflicts(branch)
             else:
                 keys = [request.key for kind, request in branch if kind == PUT]
                 if len(set(keys)) < len(keys):
@@ -117,7 +117,7 @@ class _BranchWrites:
     def put(self, key: bytes) -> None:
         self.puts_count += self.puts.add(key)
 
-    def collides(self, later: _BranchWrites) -> bool:
+    def conflicts_with(self, later: _BranchWrites) -> bool:
         """Return whether the write set ``later`` puts a key that this write set puts or deletes."""
         smaller, larger = (self, later) if self.puts_count < later.puts_count else (later, self)
         if any(key in larger.puts for key in smaller.puts):
@@ -139,7 +139,7 @@ class _BranchWrites:
         self.deleted_ranges.update(other.deleted_ranges)
 
 
-def _check_intervals(branch: Sequence[Operation]) -> _BranchWrites:
+def _check_write_conflicts(branch: Sequence[Operation]) -> _BranchWrites:
     """Reject conflicting writes within a transaction branch, and return the branch's writes."""
     writes = _BranchWrites()
     for kind, request in branch:
@@ -150,8 +150,8 @@ def _check_intervals(branch: Sequence[Operation]) -> _BranchWrites:
     for kind, nested in branch:
         if kind == TXN:
             # Only one branch is executed, so both may write the same key.
-            alternatives = _check_intervals(nested.success), _check_intervals(nested.failure)
-            if any(writes.collides(branch_writes) for branch_writes in alternatives):
+            alternatives = _check_write_conflicts(nested.success), _check_write_conflicts(nested.failure)
+            if any(writes.conflicts_with(branch_writes) for branch_writes in alternatives):
                 raise DuplicateKeyError
             for branch_writes in alternatives:
                 writes.join(branch_writes)

@@ -47,7 +47,7 @@ class ClusterAPI:
             self._member_list(call)
 
     def _member_list(self, call: ServerCall) -> None:
-        call.reply(self._response(rpc_pb2.MemberListResponse(), self._member.cluster.members))
+        call.reply(self._encode_members_response(rpc_pb2.MemberListResponse(), self._member.cluster.members))
 
     def member_add(self, call: ServerCall, raw: bytes, request: Any) -> None:
         urls = parse_peer_urls(request.peerURLs)  # as in etcd, before authorization
@@ -82,14 +82,19 @@ class ClusterAPI:
         token = terms.token if terms is not None and self._access.auth.enabled else None
         promoted = self._member.clustering.membership.promote(request.ID, token)
         response = rpc_pb2.MemberPromoteResponse()
-        respond_from_deferred(call, promoted.addCallback(lambda members: self._response(response, members)))
+        respond_from_deferred(
+            call, promoted.addCallback(lambda members: self._encode_members_response(response, members))
+        )
 
     def _respond_with_members(self, call: ServerCall, changed: Deferred[None], response: Any) -> None:
         respond_from_deferred(
-            call, changed.addCallback(lambda _: self._response(response, self._member.cluster.members))
+            call,
+            changed.addCallback(
+                lambda _: self._encode_members_response(response, self._member.cluster.members)
+            ),
         )
 
-    def _response(self, response: Any, members: Sequence[Member]) -> bytes:
+    def _encode_members_response(self, response: Any, members: Sequence[Member]) -> bytes:
         member = self._member
         response.header.cluster_id = member.cluster_id
         response.header.member_id = member.identity.id

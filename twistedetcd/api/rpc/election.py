@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError
 from twistedetcd.api.inprocess import LocalCalls
 from twistedetcd.api.long_running import LongRunningCall, long_running
 from twistedetcd.api.rpc.observe import ElectionObserver
-from twistedetcd.api.rpc.queue import TTL_SECONDS, Candidate
+from twistedetcd.api.rpc.queue import DEFAULT_LEASE_TTL_SECONDS, Candidate
 from twistedetcd.errors import (
     ElectionNoLeaderError,
     ElectionNotLeaderError,
@@ -17,9 +17,9 @@ from twistedetcd.errors import (
     MissingLeaderKeyError,
 )
 from twistedetcd.pb.queues import (
-    created_at,
+    create_revision_equals,
     delete_candidate,
-    first_in,
+    first_candidate_request,
 )
 from twistedetcd.pb.rpc_pb2 import PutRequest, RequestOp, TxnRequest, TxnResponse
 from twistedetcd.pb.v3election_pb2 import (
@@ -55,7 +55,7 @@ class ElectionAPI:
     async def campaign(self, call: LongRunningCall, request: Any) -> bytes:
         """Join an election and respond once the caller is the leader."""
         local = self._local_calls.on_behalf_of(call.call)
-        lease = request.lease or await local.grant(TTL_SECONDS)
+        lease = request.lease or await local.grant(DEFAULT_LEASE_TTL_SECONDS)
         candidate = Candidate(local, request.name, lease)
         call.on_abandoned = candidate.cancel
         existing = await candidate.enter(request.value)
@@ -71,7 +71,7 @@ class ElectionAPI:
             raise ElectionNotLeaderError
         if call.call.done and existing is None:
             await candidate.leave()  # the client has gone
-        return CampaignResponse(header=candidate.enter_response.header, leader=leader).SerializeToString()
+        return CampaignResponse(header=candidate.enqueue_response.header, leader=leader).SerializeToString()
 
     async def proclaim(self, call: LongRunningCall, request: Any) -> bytes:
         """Proclaim: set the leader's value."""
@@ -83,10 +83,10 @@ class ElectionAPI:
         return ProclaimResponse(header=txn_response.header).SerializeToString()
 
     async def _proclaim(self, local: LocalCalls, leader: LeaderKey, value: bytes) -> TxnResponse:
-        lease = leader.lease or await local.grant(TTL_SECONDS)
+        lease = leader.lease or await local.grant(DEFAULT_LEASE_TTL_SECONDS)
         put = RequestOp(request_put=PutRequest(key=leader.key, value=value, lease=lease))
         txn_response = await local.txn(
-            TxnRequest(compare=[created_at(leader.key, leader.rev)], success=[put])
+            TxnRequest(compare=[create_revision_equals(leader.key, leader.rev)], success=[put])
         )
         if not txn_response.succeeded:
             raise ElectionNotLeaderError
@@ -94,7 +94,7 @@ class ElectionAPI:
 
     async def leader(self, call: LongRunningCall, request: Any) -> bytes:
         """Leader: return the current leader."""
-        response = await self._local_calls.on_behalf_of(call.call).get(first_in(request.name))
+        response = await self._local_calls.on_behalf_of(call.call).get(first_candidate_request(request.name))
         kvs = response.responses[0].response_range.kvs
         if not kvs:
             raise ElectionNoLeaderError

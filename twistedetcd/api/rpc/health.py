@@ -34,7 +34,7 @@ class Health:
     def check(self, call: ServerCall, raw: bytes, request: Any) -> None:
         if request.service:
             raise UnknownServiceNameError
-        call.reply(_status(HealthCheckResponse.SERVING))
+        call.reply(_encode_serving_status(HealthCheckResponse.SERVING))
 
     def list(self, call: ServerCall, raw: bytes, request: Any) -> None:
         response = HealthListResponse()
@@ -44,12 +44,12 @@ class Health:
     async def watch(self, call: LongRunningCall, request: Any) -> None:
         """Send the status now and at shutdown, or SERVICE_UNKNOWN for a named service."""
         if request.service:
-            call.call.send(_status(HealthCheckResponse.SERVICE_UNKNOWN))
+            call.call.send(_encode_serving_status(HealthCheckResponse.SERVICE_UNKNOWN))
             return
-        call.call.send(_status(HealthCheckResponse.SERVING))
+        call.call.send(_encode_serving_status(HealthCheckResponse.SERVING))
 
         def end(error: EtcdError) -> None:
-            call.call.send(_status(HealthCheckResponse.NOT_SERVING))
+            call.call.send(_encode_serving_status(HealthCheckResponse.NOT_SERVING))
             call.fail_with_error(error)
 
         streams, terms = self._member.streams, call.call.request.terms
@@ -58,5 +58,5 @@ class Health:
         call.on_abandoned = lambda: streams.remove(end)
 
 
-def _status(status: HealthCheckResponse.ServingStatus) -> bytes:
+def _encode_serving_status(status: HealthCheckResponse.ServingStatus) -> bytes:
     return HealthCheckResponse(status=status).SerializeToString()

@@ -20,8 +20,8 @@ UNREAD_BYTES_MAX = 256 * 1024  # no renewal begins while a stream has more unrea
 STREAM_KIND = "lease-keepalive"
 """The stream kind under which the member counts open LeaseKeepAlive streams."""
 
-_ID_BYTES = 8
-_parse = LeaseKeepAliveRequest.FromString
+_LEASE_ID_BYTES = 8
+_parse_keepalive_request = LeaseKeepAliveRequest.FromString
 
 
 class KeepAliveStream:
@@ -39,26 +39,29 @@ class KeepAliveStream:
         self._call = call
         self._member = member
         self._access = access
-        self._in_flight: deque[_Renewal] = deque()
+        self._renewals_in_flight: deque[_Renewal] = deque()
         self._queued_ids = bytearray()
         """The lease IDs of the requests that have not begun, packed: a window holds over 100,000."""
         self._is_backlogged = False
         self._is_paused = False
-        self._is_advancing = False
+        self._is_processing_renewals = False
         self._half_closed = False
         member.streams.add(self.end, STREAM_KIND, needs_leader)
 
     def message_received(self, message: bytes) -> None:
         """Begin or queue the renewal that a request asks for."""
         try:
-            lease_id = _parse(message).ID
+            lease_id = _parse_keepalive_request(message).ID
         except DecodeError as error:
             self.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
             return
-        if not (self._queued_ids or self._is_backlogged) and len(self._in_flight) < RENEWALS_IN_FLIGHT_MAX:
+        if (
+            not (self._queued_ids or self._is_backlogged)
+            and len(self._renewals_in_flight) < RENEWALS_IN_FLIGHT_MAX
+        ):
             self._start_renewal(lease_id)
             return
-        self._queued_ids += lease_id.to_bytes(_ID_BYTES, signed=True)
+        self._queued_ids += lease_id.to_bytes(_LEASE_ID_BYTES, signed=True)
         if not self._is_paused:
             self._is_paused = True
             self._call.pause()
@@ -67,7 +70,7 @@ class KeepAliveStream:
         member = self._member
         header = member.header.encode_cached(member.store.revision, member.apply_loop.term)
         has_auth = self._access.auth.enabled
-        if not (self._in_flight or has_auth):
+        if not (self._renewals_in_flight or has_auth):
             ttl = member.leases.try_renew_fast(lease_id)
             if ttl is not None:
                 self._is_backlogged = (
@@ -75,7 +78,7 @@ class KeepAliveStream:
                 )
                 return
         renewal = _Renewal(self, lease_id, header)
-        self._in_flight.append(renewal)
+        self._renewals_in_flight.append(renewal)
         if has_auth:
             self._access.admit(
                 self._call,
@@ -94,22 +97,22 @@ class KeepAliveStream:
         check_user(caller)
         self._access.permissions.check_lease(caller, lease_id, WRITE)
 
-    def advance(self) -> None:
+    def process_renewals(self) -> None:
         """Send the completed responses in request order, and begin the waiting renewals that now fit."""
-        if self._is_advancing or self._call.done:
+        if self._is_processing_renewals or self._call.done:
             return  # reentered by a renewal that completed synchronously
-        self._is_advancing = True
-        in_flight, queued_ids = self._in_flight, self._queued_ids
+        self._is_processing_renewals = True
+        in_flight, queued_ids = self._renewals_in_flight, self._queued_ids
         while True:
             if in_flight and in_flight[0].response:
                 self._is_backlogged = self._call.send(in_flight.popleft().response) > UNREAD_BYTES_MAX
             elif queued_ids and not self._is_backlogged and len(in_flight) < RENEWALS_IN_FLIGHT_MAX:
-                lease_id = int.from_bytes(queued_ids[:_ID_BYTES], signed=True)
-                del queued_ids[:_ID_BYTES]
+                lease_id = int.from_bytes(queued_ids[:_LEASE_ID_BYTES], signed=True)
+                del queued_ids[:_LEASE_ID_BYTES]
                 self._start_renewal(lease_id)
             else:
                 break
-        self._is_advancing = False
+        self._is_processing_renewals = False
         if queued_ids or self._call.done:
             return
         if self._half_closed and not in_flight:
@@ -131,14 +134,14 @@ class KeepAliveStream:
     def _clean_up(self) -> None:
         self._member.streams.remove(self.end)
         self._queued_ids.clear()
-        while self._in_flight:
-            renewal = self._in_flight.pop()
-            self._member.leases.abandon(renewal.lease_id, renewal)
+        while self._renewals_in_flight:
+            renewal = self._renewals_in_flight.pop()
+            self._member.leases.abandon_renewal(renewal.lease_id, renewal)
 
     def half_closed(self) -> None:
         """End the stream once all of its requests have a response."""
         self._half_closed = True
-        self.advance()
+        self.process_renewals()
 
     def cancelled(self) -> None:
         """Discard the stream's state; renewals in flight are harmless."""
@@ -147,7 +150,7 @@ class KeepAliveStream:
     def writable(self) -> None:
         """Resume renewing, because the client has read its responses."""
         self._is_backlogged = False
-        self.advance()
+        self.process_renewals()
 
 
 class _Renewal:
@@ -163,7 +166,7 @@ class _Renewal:
 
     def renewed(self, ttl_seconds: int) -> None:
         self.response = lease_response(self._header, self.lease_id, ttl_seconds)
-        self._stream.advance()
+        self._stream.process_renewals()
 
     def fail(self, code: Code, message: str) -> None:
         self._stream.fail(code, message)

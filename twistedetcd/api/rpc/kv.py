@@ -16,7 +16,7 @@ from twistedetcd.api.calls import (
     unary_method,
 )
 from twistedetcd.api.rpc.checks import check_delete_range, check_put, check_range, check_txn
-from twistedetcd.api.security.access import Access, Check
+from twistedetcd.api.security.access import Access, PermissionCheck
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply import responses, txn
 from twistedetcd.apply.permissions import READ
@@ -47,7 +47,7 @@ class KV:
         self._auth = access.auth
         self._propose = member.propose
         self._store = member.store
-        self._header = member.header
+        self._header_encoder = member.header
         self._apply_loop = member.apply_loop
         self._txn_operations_max = txn_operations_max
 
@@ -86,7 +86,7 @@ class KV:
                 check_metadata(self._member, call.request.terms)
             # Most ranges are a linearizable get of one key: nothing but field 1, up to 127 bytes long.
             if len(raw) > 2 and raw[0] == _KEY_TAG and raw[1] == len(raw) - 2 < 0x80:
-                self._member.read(self._get, call, raw[2:])
+                self._member.read(self._get_single_key, call, raw[2:])
                 return
             if (
                 len(raw) > 4
@@ -95,7 +95,7 @@ class KV:
                 and raw[1] == len(raw) - 4 < 0x80
                 and not self._auth.enabled
             ):
-                self._get(call, raw[2:-2])
+                self._get_single_key(call, raw[2:-2])
                 return
             request = _parse_range(raw)
             check_range(request)
@@ -106,18 +106,18 @@ class KV:
                     call,
                     lambda caller: self._access.permissions.check_range(caller, request),
                     lambda caller: self._serve_read(
-                        call, partial(self._range_work, request), [request], caller
+                        call, partial(self._range_in_slices, request), [request], caller
                     ),
                     partial(fail_with_etcd_error, call),
                 )
             else:
-                serve_read(self._member, call, partial(self._range_work, request), [request])
+                serve_read(self._member, call, partial(self._range_in_slices, request), [request])
         except EtcdError as error:
             fail_with_etcd_error(call, error)
         except DecodeError as error:
             call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
 
-    def _get(self, call: ServerCall, key: bytes) -> None:
+    def _get_single_key(self, call: ServerCall, key: bytes) -> None:
         if (
             self._auth.enabled
             and self._authorize_read(call, lambda caller: self._auth.check(caller, READ, key)) is None
@@ -125,13 +125,13 @@ class KV:
             return
         store = self._store
         record = store.get(key)
-        header = self._header.encode_cached(store.revision, self._apply_loop.term)
+        header = self._header_encoder.encode_cached(store.revision, self._apply_loop.term)
         response = responses.encode_get_response(header, record)
         if len(response) >= SMALL_MESSAGE_BYTES_MAX:
-            call.again = partial(self._get, call, key)
+            call.again = partial(self._get_single_key, call, key)
         call.reply(response)
 
-    def _authorize_read(self, call: ServerCall, check: Check) -> Caller | None:
+    def _authorize_read(self, call: ServerCall, check: PermissionCheck) -> Caller | None:
         """Authorize a read and return its user; if permission is denied, fail the call and return `None`."""
         try:
             return self._access.check(call, check)
@@ -160,18 +160,18 @@ class KV:
             )
             if caller is None:
                 return
-        self._serve_read(call, partial(self._range_work, request), [request], caller)
+        self._serve_read(call, partial(self._range_in_slices, request), [request], caller)
 
-    def _range_work(self, request: RangeRequest) -> Work[list[bytes]]:
+    def _range_in_slices(self, request: RangeRequest) -> Work[list[bytes]]:
         view = self._store.read()
         try:
             result = yield from execute_range(view, request, SliceBudget())
         finally:
             view.end()
-        return responses.range_response_chunks(self._header_of(view), *result)
+        return responses.range_response_chunks(self._encode_header_for_view(view), *result)
 
-    def _header_of(self, view: ITransaction) -> bytes:
-        return self._header.field(view.revision, self._member.applied_term)
+    def _encode_header_for_view(self, view: ITransaction) -> bytes:
+        return self._header_encoder.field(view.revision, self._member.applied_term)
 
     def delete_range(self, call: ServerCall, raw: bytes, request: DeleteRangeRequest) -> None:
         check_delete_range(request)
@@ -195,7 +195,7 @@ class KV:
                 call,
                 lambda caller: self._access.permissions.check_txn(caller, transaction),
                 lambda caller: self._serve_read(
-                    call, partial(self._read_txn_work, transaction), txn.requests(transaction), caller
+                    call, partial(self._read_txn_in_slices, transaction), txn.requests(transaction), caller
                 ),
                 partial(fail_with_etcd_error, call),
             )
@@ -210,11 +210,13 @@ class KV:
             )
             if caller is None:
                 return
-        self._serve_read(call, partial(self._read_txn_work, transaction), txn.requests(transaction), caller)
+        self._serve_read(
+            call, partial(self._read_txn_in_slices, transaction), txn.requests(transaction), caller
+        )
 
-    def _read_txn_work(self, transaction: Transaction) -> Work[list[bytes]]:
+    def _read_txn_in_slices(self, transaction: Transaction) -> Work[list[bytes]]:
         if not transaction.compares and txn.are_single_key_gets(transaction.success):
-            header = self._header.encode_cached(self._store.revision, self._apply_loop.term)
+            header = self._header_encoder.encode_cached(self._store.revision, self._apply_loop.term)
             return responses.txn_response_chunks(
                 header, True, txn.execute_gets(self._store, transaction.success)
             )
@@ -223,7 +225,7 @@ class KV:
             succeeded, results = yield from txn.read(view, transaction)
         finally:
             view.end()
-        return responses.txn_response_chunks(self._header_of(view), succeeded, results)
+        return responses.txn_response_chunks(self._encode_header_for_view(view), succeeded, results)
 
     def compact(self, call: ServerCall, raw: bytes, request: CompactionRequest) -> None:
         """Compact the key-value store's revision history; with ``physical``, respond once that is on disk."""

@@ -66,7 +66,7 @@ class LeaseAPI:
     def grant(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """LeaseGrant; if the client gives no id, one is chosen before the request is replicated."""
         if not request.ID:
-            request.ID = self._member.new_id()
+            request.ID = self._member.new_request_id()
             raw = request.SerializeToString()
         self._access.propose(kinds.LEASE_GRANT, raw, request, call)
 
@@ -101,11 +101,11 @@ class LeaseAPI:
         except DecodeError as error:
             raise BadAnswerError from error
         if self._access.auth.enabled and parsed.keys:
-            await self._member.caught_up()
+            await self._member.wait_for_read_index()
             self._access.check(
                 call, lambda caller: self._access.permissions.check_keys(caller, parsed.keys, READ)
             )
-        return self._header() + response
+        return self._response_header() + response
 
     def _time_to_live(self, call: ServerCall, request: Any) -> None:
         try:
@@ -116,7 +116,9 @@ class LeaseAPI:
         except EtcdError as error:
             fail_with_etcd_error(call, error)
         else:
-            serve_read(self._member, call, lambda: self._time_to_live_work(self._header(), request))
+            serve_read(
+                self._member, call, lambda: self._time_to_live_in_slices(self._response_header(), request)
+            )
 
     def _serve_forwarded_time_to_live(self, body: bytes) -> Deferred[bytes]:
         """Serve a LeaseTimeToLive request forwarded by a peer."""
@@ -128,7 +130,7 @@ class LeaseAPI:
 
         def proceed() -> None:
             try:
-                work = self._time_to_live_work(b"", request)
+                work = self._time_to_live_in_slices(b"", request)
             except EtcdError:
                 done.errback()
             else:
@@ -137,7 +139,7 @@ class LeaseAPI:
         self._leases.when_applied(proceed, done.errback)
         return done
 
-    def _time_to_live_work(self, header: bytes, request: Any) -> Work[list[bytes]]:
+    def _time_to_live_in_slices(self, header: bytes, request: Any) -> Work[list[bytes]]:
         """Build a LeaseTimeToLive response; raise `EtcdError` if leadership was lost."""
         ttls = self._leases.time_to_live(request.ID)
         if ttls is None:
@@ -145,9 +147,11 @@ class LeaseAPI:
         else:
             response = LeaseTimeToLiveResponse(ID=request.ID, TTL=ttls[0], grantedTTL=ttls[1])
         parts = [header, response.SerializeToString()]
-        return self._append_keys(parts, request.ID, ttls is not None and request.keys)
+        return self._append_attached_keys(parts, request.ID, ttls is not None and request.keys)
 
-    def _append_keys(self, parts: list[bytes], lease_id: int, include_keys: bool) -> Work[list[bytes]]:
+    def _append_attached_keys(
+        self, parts: list[bytes], lease_id: int, include_keys: bool
+    ) -> Work[list[bytes]]:
         """Append the lease's keys if requested; raise `EtcdError` if it is revoked meanwhile."""
         lessor = self._leases.lessor
         keys = lessor.keys(lease_id, SLICE_KEYS) if include_keys else []
@@ -162,15 +166,17 @@ class LeaseAPI:
     def leases(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """LeaseLeases: lists this member's own leases, without asking the leader."""
         if not self._access.auth.enabled:
-            serve_read(self._member, call, partial(self._list_work, None))
+            serve_read(self._member, call, partial(self._list_in_slices, None))
             return
-        self._access.admit(call, check_user, partial(self._list, call), partial(fail_with_etcd_error, call))
+        self._access.admit(
+            call, check_user, partial(self._serve_lease_list, call), partial(fail_with_etcd_error, call)
+        )
 
-    def _list(self, call: ServerCall, caller: Caller | None) -> None:
+    def _serve_lease_list(self, call: ServerCall, caller: Caller | None) -> None:
         unless_auth_changed, revision = self._access.unless_auth_changed, self._access.auth.revision
-        serve_read(self._member, call, lambda: unless_auth_changed(self._list_work(caller), revision))
+        serve_read(self._member, call, lambda: unless_auth_changed(self._list_in_slices(caller), revision))
 
-    def _list_work(self, caller: Caller | None) -> Work[list[bytes]]:
+    def _list_in_slices(self, caller: Caller | None) -> Work[list[bytes]]:
         """List the lease IDs. The caller needs read permission on all attached keys."""
         ids = yield from self._leases.lessor.by_expiry()
         if caller is not None and not self._access.auth.is_root(caller):
@@ -178,7 +184,7 @@ class LeaseAPI:
                 self._access.permissions.check_lease(caller, lease_id, READ)
                 if count % SLICE_KEYS == 0:
                     yield
-        parts = [self._header()]
+        parts = [self._response_header()]
         for start in range(0, len(ids), SLICE_KEYS):
             if start:
                 yield
@@ -188,5 +194,5 @@ class LeaseAPI:
             )
         return parts
 
-    def _header(self) -> bytes:
+    def _response_header(self) -> bytes:
         return self._member.header.field(self._member.store.revision, self._member.applied_term)

@@ -8,7 +8,7 @@ from twisted.internet.defer import CancelledError
 
 from twistedetcd.api.inprocess import LocalCalls
 from twistedetcd.api.long_running import LongRunningCall, long_running
-from twistedetcd.api.rpc.queue import TTL_SECONDS, Candidate
+from twistedetcd.api.rpc.queue import DEFAULT_LEASE_TTL_SECONDS, Candidate
 from twistedetcd.errors import EtcdError, SessionExpiredError
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, RequestOp, TxnRequest
 from twistedetcd.pb.v3lock_pb2 import LockRequest, LockResponse, UnlockRequest, UnlockResponse
@@ -31,11 +31,11 @@ class LockAPI:
     async def lock(self, call: LongRunningCall, request: Any) -> bytes:
         """Acquire a lock and respond once the caller holds it."""
         local = self._local_calls.on_behalf_of(call.call)
-        lease = request.lease or await local.grant(TTL_SECONDS)
+        lease = request.lease or await local.grant(DEFAULT_LEASE_TTL_SECONDS)
         candidate = Candidate(local, request.name, lease)
         call.on_abandoned = candidate.cancel
         existing = await candidate.enter(b"")
-        response = candidate.enter_response
+        response = candidate.enqueue_response
         if not candidate.is_first:
             try:
                 await candidate.wait_until_first()

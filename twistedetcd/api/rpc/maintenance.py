@@ -19,7 +19,7 @@ from twistedetcd.cluster.alarms import alarm_name
 from twistedetcd.config import ETCD_VERSION
 from twistedetcd.errors import EtcdError, MemberError, UnknownActionError, UnsupportedError
 from twistedetcd.interfaces import Work
-from twistedetcd.mvcc.hash import KeyValueHash, hash_other_buckets
+from twistedetcd.mvcc.hash import KeyValueHash, hash_non_key_buckets
 from twistedetcd.pb import rpc_pb2
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.grpc.calls import ServerCall
@@ -62,7 +62,7 @@ class Maintenance:
             raftAppliedIndex=member.applied_index,
             dbSizeInUse=member.pending.size_in_use_bytes(),
             storageVersion=member.cluster.storage_version,
-            dbSizeQuota=member.quota.reported_bytes,
+            dbSizeQuota=member.quota.reported_quota_bytes,
             isLearner=member.is_learner,
             downgradeInfo=rpc_pb2.DowngradeInfo(
                 enabled=bool(member.cluster.downgrade), targetVersion=member.cluster.downgrade
@@ -75,25 +75,25 @@ class Maintenance:
             (f"memberID:{alarm.memberID} " if alarm.memberID else "") + f"alarm:{alarm_name(alarm.alarm)} "
             for alarm in member.alarms.active()
         )
-        call.reply(self._header() + response.SerializeToString())
+        call.reply(self._response_header() + response.SerializeToString())
 
     def hash(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Handle the Hash RPC: respond with a checksum of the keys and all other replicated state."""
-        serve_read(self._member, call, self._hash_work, is_inspection=True)
+        serve_read(self._member, call, self._hash_in_slices, is_inspection=True)
 
-    def _hash_work(self) -> Work[list[bytes]]:
-        header = self._header()
-        keys = yield from self._member.hashes.hash_in_slices(0)
-        crc = yield from hash_other_buckets(self._member.pending, keys.hash)
+    def _hash_in_slices(self) -> Work[list[bytes]]:
+        header = self._response_header()
+        keys = yield from self._member.store_hasher.hash_in_slices(0)
+        crc = yield from hash_non_key_buckets(self._member.pending, keys.hash)
         return [header, rpc_pb2.HashResponse(hash=crc).SerializeToString()]
 
     def hash_kv(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Hash the key-value history. The header has the revision at which hashing began."""
-        serve_read(self._member, call, partial(self._hash_kv_work, request.revision), is_inspection=True)
+        serve_read(self._member, call, partial(self._hash_kv_in_slices, request.revision), is_inspection=True)
 
-    def _hash_kv_work(self, revision: int) -> Work[list[bytes]]:
-        header = self._header()
-        result: KeyValueHash = yield from self._member.hashes.hash_in_slices(revision)
+    def _hash_kv_in_slices(self, revision: int) -> Work[list[bytes]]:
+        header = self._response_header()
+        result: KeyValueHash = yield from self._member.store_hasher.hash_in_slices(revision)
         # During a rolling upgrade, the hashes of all members must stay comparable.
         is_upgrading = self._member.clustering.capabilities.members_lacking(kinds.ETCD_HASH_CAPABILITY)
         hashed = rpc_pb2.HashKVResponse(
@@ -112,7 +112,9 @@ class Maintenance:
     def alarm(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Alarm: every user may see the alarms; root may raise and disarm them."""
         if request.action == rpc_pb2.AlarmRequest.GET:
-            self._access.require_user(call, lambda: respond_from_deferred(call, self._alarms(call, request)))
+            self._access.require_user(
+                call, lambda: respond_from_deferred(call, self._list_alarms(call, request))
+            )
         elif request.action in rpc_pb2.AlarmRequest.AlarmAction.values():
             self._access.require_root(
                 call, lambda: respond_from_deferred(call, self._change_alarm(raw, request))
@@ -120,16 +122,16 @@ class Maintenance:
         else:
             raise UnknownActionError
 
-    def _alarms(self, call: ServerCall, request: Any) -> Deferred[bytes]:
+    def _list_alarms(self, call: ServerCall, request: Any) -> Deferred[bytes]:
         def response(_: object) -> bytes:
             alarms = self._member.alarms.active(request.alarm)
-            return self._header() + rpc_pb2.AlarmResponse(alarms=alarms).SerializeToString()
+            return self._response_header() + rpc_pb2.AlarmResponse(alarms=alarms).SerializeToString()
 
         return self._access.authorize_linearizable(call, check_user).addCallback(response)
 
     def _change_alarm(self, raw: bytes, request: Any) -> Deferred[bytes]:
         """Activate or disarm an alarm after checking that all members support alarms."""
-        supported = self._member.alarm_controller.check_capable(request.action)
+        supported = self._member.alarm_controller.check_members_support_alarms(request.action)
 
         def propose(_: None) -> Deferred[bytes]:
             reply = DeferredWaiter()
@@ -153,5 +155,5 @@ class Maintenance:
         self._log.warn("failed to defragment the database: {reason}", reason=reason)
         raise EtcdError(f"defragmentation failed: {reason}")
 
-    def _header(self) -> bytes:
+    def _response_header(self) -> bytes:
         return self._member.header.field(self._member.store.revision, self._member.applied_term)

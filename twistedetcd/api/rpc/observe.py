@@ -15,8 +15,8 @@ from twistedetcd.interfaces import IWatchReceiver
 from twistedetcd.mvcc.events import Batch, Options
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
 from twistedetcd.pb.queues import (
-    first_in,
-    prefix_of,
+    candidate_key_range,
+    first_candidate_request,
 )
 from twistedetcd.pb.rpc_pb2 import ResponseHeader
 from twistedetcd.pb.v3election_pb2 import LeaderResponse
@@ -35,25 +35,25 @@ class ElectionObserver:
         self._local_calls = local
         self._watches = local.member.watches
         self._call = call
-        self._name = name
+        self._election_name = name
         self._watch: Any = None
-        call.on_abandoned = self._stop
-        call.on_writable = self._resume
+        call.on_abandoned = self._cancel_watch
+        call.on_writable = self._resume_watch
 
     async def find_leader(self) -> None:
         """Find and watch the leader. As in etcd, a failed read ends the stream with status OK."""
         try:
-            response = await self._local_calls.get(first_in(self._name))
+            response = await self._local_calls.get(first_candidate_request(self._election_name))
         except EtcdError as error:
             self._log.debug("failed to observe an election: {reason}", reason=error.message)
             self._call.finish()
             return
         kvs = response.responses[0].response_range.kvs
         if kvs:
-            self._send(response.header.revision, kvs[0])
+            self._send_leader(response.header.revision, kvs[0])
             self._watch_leader(kvs[0].key, response.header.revision)
         elif not self._call.call.done:
-            key, end = prefix_of(self._name)
+            key, end = candidate_key_range(self._election_name)
             self._watch = self._watches.watch(
                 key, end, self, response.header.revision + 1, False, _WATCH_PUTS_ONLY
             )
@@ -75,9 +75,9 @@ class ElectionObserver:
             if event.type == Event.DELETE:
                 self._find_next_leader()
                 break
-            self._send(event.kv.mod_revision, event.kv)
+            self._send_leader(event.kv.mod_revision, event.kv)
             if not watches[0].name:  # the first candidate leads
-                self._stop()
+                self._cancel_watch()
                 self._watch_leader(event.kv.key, event.kv.mod_revision)
                 break
         return ()
@@ -86,10 +86,10 @@ class ElectionObserver:
         self._find_next_leader()
 
     def _find_next_leader(self) -> None:
-        self._stop()
+        self._cancel_watch()
         self._call.run_coroutine(self.find_leader())
 
-    def _send(self, revision: int, leader: KeyValue) -> None:
+    def _send_leader(self, revision: int, leader: KeyValue) -> None:
         member = self._local_calls.member
         header = ResponseHeader(
             cluster_id=member.cluster_id,
@@ -99,10 +99,10 @@ class ElectionObserver:
         )
         self._call.call.send(LeaderResponse(header=header, kv=leader).SerializeToString())
 
-    def _stop(self) -> None:
+    def _cancel_watch(self) -> None:
         watch, self._watch = self._watch, None
         if watch is not None:
             self._watches.cancel(watch)
 
-    def _resume(self) -> None:
+    def _resume_watch(self) -> None:
         self._watches.resume(self)

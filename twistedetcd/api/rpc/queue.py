@@ -14,10 +14,10 @@ from twistedetcd.errors import EtcdError
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.queues import (
     candidate_key,
-    created_at,
+    create_revision_equals,
     delete_candidate,
-    first_in,
-    last_before,
+    first_candidate_request,
+    previous_candidate_request,
 )
 from twistedetcd.pb.rpc_pb2 import (
     PutRequest,
@@ -27,7 +27,7 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnResponse,
 )
 
-TTL_SECONDS = 60  # of the lease granted to a candidate whose client gives none
+DEFAULT_LEASE_TTL_SECONDS = 60  # of the lease granted to a candidate whose client gives none
 
 
 class Candidate:
@@ -36,14 +36,14 @@ class Candidate:
 
     Attributes:
         revision: The create revision of its key; 0 before `enter`.
-        enter_response: The response to the transaction of `enter`.
+        enqueue_response: The response to the transaction of `enter`.
     """
 
-    enter_response: TxnResponse
+    enqueue_response: TxnResponse
 
     def __init__(self, local: LocalCalls, name: bytes, lease: int) -> None:
         self._local_calls = local
-        self._name = name
+        self._lock_or_election_name = name
         self._lease = lease
         self.key = candidate_key(name, lease)
         self.revision = 0
@@ -54,18 +54,20 @@ class Candidate:
         """Join the queue, or return the existing record if already queued. May raise `EtcdError`."""
         put = RequestOp(request_put=PutRequest(key=self.key, value=value, lease=self._lease))
         get = RequestOp(request_range=RangeRequest(key=self.key))
-        first = RequestOp(request_range=first_in(self._name))
-        self.enter_response = enter_response = await self._local_calls.txn(
-            TxnRequest(compare=[created_at(self.key, 0)], success=[put, first], failure=[get, first])
+        first = RequestOp(request_range=first_candidate_request(self._lock_or_election_name))
+        self.enqueue_response = enqueue_response = await self._local_calls.txn(
+            TxnRequest(
+                compare=[create_revision_equals(self.key, 0)], success=[put, first], failure=[get, first]
+            )
         )
-        existing = None if enter_response.succeeded else enter_response.responses[0].response_range.kvs[0]
-        self.revision = enter_response.header.revision if existing is None else existing.create_revision
+        existing = None if enqueue_response.succeeded else enqueue_response.responses[0].response_range.kvs[0]
+        self.revision = enqueue_response.header.revision if existing is None else existing.create_revision
         return existing
 
     @property
     def is_first(self) -> bool:
         """Whether the candidate was at the head of the wait queue when it joined."""
-        return self.enter_response.responses[1].response_range.kvs[0].create_revision == self.revision
+        return self.enqueue_response.responses[1].response_range.kvs[0].create_revision == self.revision
 
     async def wait_until_first(self) -> None:
         """
@@ -75,7 +77,7 @@ class Candidate:
             CancelledError: `cancel` was called.
             EtcdError: The queue could not be read.
         """
-        predecessor_request = last_before(self._name, self.revision)
+        predecessor_request = previous_candidate_request(self._lock_or_election_name, self.revision)
         while True:
             if self._cancelled:
                 raise CancelledError

@@ -55,7 +55,7 @@ class RangeStreamAPI:
         member, store = self._member, self._member.store
         admit = self._access.when_authorized if request.serializable else self._access.authorize_linearizable
         caller = await admit(call.call, lambda caller: self._access.permissions.check_range(caller, request))
-        read = partial(self._read, call, caller, request)
+        read = partial(self._run_authorized_read, call, caller, request)
         start, end = request.key, interval_end(request.range_end)
         revision = request.revision if request.revision > 0 else store.revision
         header = member.header.field(store.revision, member.applied_term)
@@ -70,20 +70,22 @@ class RangeStreamAPI:
             if next_key is None or sent == request.limit:
                 remaining = 0
                 if next_key is not None:
-                    remaining = await read(self._count(next_key, end, revision))
+                    remaining = await read(self._count_keys(next_key, end, revision))
                 return _encode_chunk(
                     b"".join(responses.range_response_chunks(header, [kvs], remaining > 0, sent + remaining))
                 )
-            await self._send(call, _encode_chunk(kvs))
+            await self._send_chunk(call, _encode_chunk(kvs))
             start = next_key
             if len(kvs) < self._chunk_bytes // 2:
                 keys *= 2
             elif len(kvs) > self._chunk_bytes:
                 keys = max(1, keys // 2)
-        count = await read(self._count(start, end, revision))
+        count = await read(self._count_keys(start, end, revision))
         return _encode_chunk(b"".join(responses.range_response_chunks(header, [], False, count)))
 
-    async def _read(self, call: LongRunningCall, caller: Caller | None, request: Any, work: Work[Any]) -> Any:
+    async def _run_authorized_read(
+        self, call: LongRunningCall, caller: Caller | None, request: Any, work: Work[Any]
+    ) -> Any:
         """Run a range read incrementally, then check that the caller still has permission for the range."""
         reading = self._member.continue_long_read(work, [request], call.call)
         call.on_abandoned = reading.cancel
@@ -97,7 +99,7 @@ class RangeStreamAPI:
             access.permissions.check_range(current, request)
         return result
 
-    async def _send(self, call: LongRunningCall, chunk: bytes) -> None:
+    async def _send_chunk(self, call: LongRunningCall, chunk: bytes) -> None:
         if call.call.send(chunk):
             await call.when_drained()
         await deferLater(self._member.clock, 0)
@@ -122,7 +124,7 @@ class RangeStreamAPI:
             view.end()
         return records[:limit_keys], user_key_of(records[limit_keys]) if len(records) > limit_keys else None
 
-    def _count(self, start: bytes, end: bytes | None, revision: int) -> Work[int]:
+    def _count_keys(self, start: bytes, end: bytes | None, revision: int) -> Work[int]:
         count = 0
         pace, view = SliceBudget(), self._member.store.read()
         try:

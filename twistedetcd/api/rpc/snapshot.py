@@ -23,7 +23,7 @@ from twistedetcd.pb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.server.member import EtcdServer
 
-SNAPSHOTS_MAX = 4  # concurrent snapshots; each holds a backend reader
+ACTIVE_SNAPSHOTS_MAX = 4  # concurrent snapshots; each holds a backend reader
 SLOT_WAIT_SECONDS = 60.0  # how long a further request waits, since a download can stall indefinitely
 BATCH_BYTES = 128 * 1024  # batch size; may be exceeded by one backend chunk
 MESSAGE_BYTES = 32 * 1024  # snapshot bytes per message, as in etcd
@@ -37,7 +37,7 @@ class SnapshotAPI:
     def __init__(self, member: EtcdServer, access: Access) -> None:
         self._member = member
         self._access = access
-        self._download_slots = DeferredSemaphore(SNAPSHOTS_MAX)
+        self._download_slots = DeferredSemaphore(ACTIVE_SNAPSHOTS_MAX)
 
     def method(self) -> Method:
         return long_running(self._member, SnapshotRequest, self.snapshot, keep_status_code=True)
@@ -50,7 +50,7 @@ class SnapshotAPI:
             The last message, with the digest of the file.
 
         Raises:
-            TooManyRequestsError: `SNAPSHOTS_MAX` snapshots remained in flight for `SLOT_WAIT_SECONDS`.
+            TooManyRequestsError: `ACTIVE_SNAPSHOTS_MAX` snapshots remained in flight for `SLOT_WAIT_SECONDS`.
             SnapshotBrokenOffError: The backend failed.
             StoppedError: The member stops.
             CancelledError: The client has gone.
@@ -59,10 +59,12 @@ class SnapshotAPI:
         await self._access.when_authorized(call.call, self._access.auth.check_root_role)
         if call.call.done:
             raise CancelledError
-        slot = self._download_slots.acquire().addTimeout(SLOT_WAIT_SECONDS, self._member.clock, self._refuse)
+        slot = self._download_slots.acquire().addTimeout(
+            SLOT_WAIT_SECONDS, self._member.clock, self._refuse_download
+        )
         call.on_abandoned = slot.cancel
         await slot
-        sending = Deferred.fromCoroutine(self._send(call))
+        sending = Deferred.fromCoroutine(self._stream_snapshot(call))
         call.on_abandoned = sending.cancel
         try:
             return await sending
@@ -72,10 +74,10 @@ class SnapshotAPI:
         finally:
             self._download_slots.release()
 
-    def _refuse(self, result: object, seconds: float) -> NoReturn:
-        raise self._member.refusals.refuse("snapshot_downloads")
+    def _refuse_download(self, result: object, seconds: float) -> NoReturn:
+        raise self._member.overload_rejections.refuse("snapshot_downloads")
 
-    async def _send(self, call: LongRunningCall) -> bytes:
+    async def _stream_snapshot(self, call: LongRunningCall) -> bytes:
         state, db_snapshot = await self._member.create_db_snapshot()
         start_time, version = self._member.clock.seconds(), self._member.cluster.storage_version
         size = db_snapshot.size_bytes
@@ -87,7 +89,7 @@ class SnapshotAPI:
             )
             digest = hashlib.sha256()
             sent = 0
-            for batch in _batches(db_snapshot):
+            for batch in _split_into_batches(db_snapshot):
                 digest.update(batch)
                 for offset in range(0, len(batch), MESSAGE_BYTES):
                     blob = batch[offset : offset + MESSAGE_BYTES]
@@ -98,12 +100,14 @@ class SnapshotAPI:
                 await deferLater(self._member.clock, 0)
         finally:
             db_snapshot.close()
-        self._member.snapshot_transfer.download_times.add(self._member.clock.seconds() - start_time)
+        self._member.snapshot_transfer.download_duration_histogram.add(
+            self._member.clock.seconds() - start_time
+        )
         self._log.info("sent database snapshot to client at index {index}", index=state.index)
         return _snapshot_response(digest.digest(), 0, version)
 
 
-def _batches(db_snapshot: IImage) -> Iterator[bytes]:
+def _split_into_batches(db_snapshot: IImage) -> Iterator[bytes]:
     """Split a snapshot into batches; all but the last are multiples of `MESSAGE_BYTES`."""
     batch = bytearray()
     for chunk in db_snapshot.chunks():

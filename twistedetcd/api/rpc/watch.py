@@ -16,7 +16,7 @@ from zope.interface import implementer
 
 from twistedetcd.api.calls import NULL_RECEIVER, check_metadata, fail_with_etcd_error
 from twistedetcd.api.rpc import watchbytes
-from twistedetcd.api.rpc.watchbytes import CANCELED_FIELD, CREATED_FIELD, EncodedEvents, id_field
+from twistedetcd.api.rpc.watchbytes import CANCELED_FIELD, CREATED_FIELD, EncodedEvents, watch_id_field
 from twistedetcd.api.security.access import Access
 from twistedetcd.apply.permissions import READ
 from twistedetcd.apply.ranges import interval_end
@@ -42,7 +42,7 @@ from twistedetcd.server.member import EtcdServer
 
 QUEUE_BYTES_MAX = 256 * 1024
 """Unread bytes per stream above which event delivery pauses."""
-CONTROL_BYTES_MAX = 1024 * 1024
+UNREAD_CONTROL_BYTES_MAX = 1024 * 1024
 """Unread bytes of non-event responses above which a stream is closed."""
 RESPONSE_OVERHEAD_BYTES_MAX = 128
 """Upper bound on the size of a response without its events."""
@@ -80,7 +80,7 @@ class WatchAPI:
         self.member = member
         self.access = access
         self.options = options
-        self._cached_batch: EncodedEvents | None = None
+        self._last_encoded_events: EncodedEvents | None = None
 
     def methods(self) -> dict[str, Method]:
         return {"Watch": Method(stream=self.watch)}
@@ -101,10 +101,10 @@ class WatchAPI:
 
     def encode_batch(self, batch: Batch) -> EncodedEvents:
         """Encode a batch of watch events, caching a small batch for reuse by other Watch streams."""
-        encoded = self._cached_batch
+        encoded = self._last_encoded_events
         if encoded is None or encoded.batch is not batch:
             encoded = EncodedEvents(self.header(batch.revision), batch)
-            self._cached_batch = encoded if batch.bytes <= QUEUE_BYTES_MAX else None
+            self._last_encoded_events = encoded if batch.bytes <= QUEUE_BYTES_MAX else None
         return encoded
 
 
@@ -142,24 +142,24 @@ class WatchStream:
         self._call = call
         self._traffic = UNATTRIBUTED_TRAFFIC
         self._watches_by_id: dict[int, _WatchState] = {}
-        self._progress_watches: dict[int, _WatchState] = {}
+        self._progress_notify_watches: dict[int, _WatchState] = {}
         """The watches that asked for progress reports."""
-        self._next_id = 0
+        self._next_watch_id = 0
         self._synced_revision = 0
         """The revision at which all watches were last synced; 0 after a watch is added."""
         self._unsynced_watch: _WatchState | None = None
         """The unsynced watch found by the last progress check."""
         self._queued_requests: list[bytes] | None = None
         """Requests queued behind one that awaits authorization."""
-        self._control_bytes = 0
+        self._unread_control_bytes = 0
         self._fast_path_bytes_max = min(
             QUEUE_BYTES_MAX, api.options.fragment_bytes - RESPONSE_OVERHEAD_BYTES_MAX
         )
         """Up to this size, one batch's events for several watches are sent without a check of each."""
         seconds = api.options.progress_seconds
-        self._progress_seconds = seconds + seconds / 10 * api.options.jitter()
+        self._progress_interval_seconds = seconds + seconds / 10 * api.options.jitter()
         self._start_time = self._member.clock.seconds()
-        self._timer: IDelayedCall | None = None
+        self._progress_timer: IDelayedCall | None = None
         self._member.streams.add(self.end, STREAM_KIND, needs_leader)
 
     # Requests of the client.
@@ -188,13 +188,13 @@ class WatchStream:
         self._clean_up()
 
     def writable(self) -> None:
-        self._control_bytes = 0
+        self._unread_control_bytes = 0
         self._watches.resume(self)
 
     def _create_watch(self, request: WatchCreateRequest) -> None:
         access = self._api.access
         if request.start_revision < 0:
-            self._send(watchbytes.encode_rejection(self._header(), CompactedError.message))
+            self._send_control_response(watchbytes.encode_rejection(self._header(), CompactedError.message))
         elif not access.auth.enabled:
             self._start_watch(request)
         else:
@@ -217,7 +217,7 @@ class WatchStream:
             # As in etcd, the reason is the status in grpc-go's format.
             code = refusal.code.name.title().replace("_", "")
             reason = f"rpc error: code = {code} desc = {refusal.message}"
-            self._send(watchbytes.encode_rejection(self._header(), reason))
+            self._send_control_response(watchbytes.encode_rejection(self._header(), reason))
         queued, self._queued_requests = self._queued_requests, None
         self._call.resume()
         for message in queued or ():
@@ -227,11 +227,11 @@ class WatchStream:
         try:
             self._check_create_request(request)
         except EtcdError as error:
-            self._send(watchbytes.encode_rejection(self._header(), error.message))
+            self._send_control_response(watchbytes.encode_rejection(self._header(), error.message))
             return
-        watch_id = request.watch_id or self._unused_id()
-        state = _WatchState(id_field(watch_id), request)
-        self._send(self._header() + state.id + CREATED_FIELD)
+        watch_id = request.watch_id or self._unused_watch_id()
+        state = _WatchState(watch_id_field(watch_id), request)
+        self._send_control_response(self._header() + state.id + CREATED_FIELD)
         if self._call.done:
             return
         if not self._watches_by_id:
@@ -240,8 +240,8 @@ class WatchStream:
         self._watches_by_id[watch_id] = state
         self._synced_revision = 0
         if request.progress_notify:
-            self._progress_watches[watch_id] = state
-            self._set_timer()
+            self._progress_notify_watches[watch_id] = state
+            self._arm_progress_timer()
         filters = request.filters
         options = Options(
             puts=WatchCreateRequest.NOPUT not in filters,
@@ -258,11 +258,11 @@ class WatchStream:
         if request.watch_id in self._watches_by_id and request.watch_id:
             raise DuplicateWatchIDError
 
-    def _unused_id(self) -> int:
-        while self._next_id in self._watches_by_id:
-            self._next_id += 1
-        self._next_id += 1
-        return self._next_id - 1
+    def _unused_watch_id(self) -> int:
+        while self._next_watch_id in self._watches_by_id:
+            self._next_watch_id += 1
+        self._next_watch_id += 1
+        return self._next_watch_id - 1
 
     def _cancel_watch(self, watch_id: int) -> None:
         state = self._watches_by_id.pop(watch_id, None)
@@ -270,9 +270,9 @@ class WatchStream:
             self._traffic.watches -= 1
             if state is self._unsynced_watch:
                 self._unsynced_watch = None
-            self._progress_watches.pop(watch_id, None)
+            self._progress_notify_watches.pop(watch_id, None)
             self._watches.cancel(state.watch)
-            self._send(self._header() + state.id + CANCELED_FIELD)
+            self._send_control_response(self._header() + state.id + CANCELED_FIELD)
 
     # Progress.
 
@@ -291,28 +291,30 @@ class WatchStream:
             if self._unsynced_watch is not None:
                 return
             self._synced_revision = revision
-        self._send(self._api.header(revision) + id_field(_ALL_WATCHES_ID))
+        self._send_control_response(self._api.header(revision) + watch_id_field(_ALL_WATCHES_ID))
 
     def _is_caught_up(self, state: _WatchState) -> bool:
         """Return whether a watch is synced and has reached its start revision."""
         synced: bool = state.watch.synced
         return synced and self._watches.revision >= state.start
 
-    def _set_timer(self) -> None:
+    def _arm_progress_timer(self) -> None:
         """Schedule the next progress notification, at a multiple of the interval from the stream's start."""
-        if self._timer is None:
+        if self._progress_timer is None:
             clock = self._member.clock
-            elapsed = (clock.seconds() - self._start_time) % self._progress_seconds
-            self._timer = clock.callLater(self._progress_seconds - elapsed, self._report_progress)
+            elapsed = (clock.seconds() - self._start_time) % self._progress_interval_seconds
+            self._progress_timer = clock.callLater(
+                self._progress_interval_seconds - elapsed, self._report_progress
+            )
 
     def _report_progress(self) -> None:
-        self._timer = None
-        for state in list(self._progress_watches.values()):
+        self._progress_timer = None
+        for state in list(self._progress_notify_watches.values()):
             if state.is_idle and self.ready and self._is_caught_up(state):
-                self._send(self._api.header(self._watches.revision) + state.id)
+                self._send_control_response(self._api.header(self._watches.revision) + state.id)
             state.is_idle = True
-        if self._progress_watches and not self._call.done:
-            self._set_timer()
+        if self._progress_notify_watches and not self._call.done:
+            self._arm_progress_timer()
 
     # Events of the store.
 
@@ -332,10 +334,10 @@ class WatchStream:
             for position, watch in enumerate(watches):
                 if not self.ready:
                     watches, rest = watches[:position], watches[position:]
-                    self._mark_active(watches)
+                    self._mark_watches_active(watches)
                     return rest
                 self._send_large_batch(encoded, watch.name)
-        self._mark_active(watches)
+        self._mark_watches_active(watches)
         return ()
 
     def _send_large_batch(self, encoded: EncodedEvents, state: _WatchState) -> None:
@@ -345,26 +347,28 @@ class WatchStream:
         else:
             self._call.send_prefixed(encoded.messages([state.id]))
 
-    def _mark_active(self, watches: Sequence[Any]) -> None:
-        if self._progress_watches:
+    def _mark_watches_active(self, watches: Sequence[Any]) -> None:
+        if self._progress_notify_watches:
             for watch in watches:
                 watch.name.is_idle = False
 
     def compacted(self, watch: Any, compact_revision: int) -> None:
         # The id stays in use until the client cancels it, and there is no progress until then.
         state: _WatchState = watch.name
-        self._send(watchbytes.encode_compacted(self._api.header(0), state.id, compact_revision))
+        self._send_control_response(
+            watchbytes.encode_compacted(self._api.header(0), state.id, compact_revision)
+        )
 
     # Lifecycle.
 
     def _header(self) -> bytes:
         return self._api.header(self._store.revision)
 
-    def _send(self, message: bytes) -> None:
+    def _send_control_response(self, message: bytes) -> None:
         """Send a control response, closing the stream if too many are unread."""
         if self._call.send(message):
-            self._control_bytes += len(message)
-            if self._control_bytes > CONTROL_BYTES_MAX:
+            self._unread_control_bytes += len(message)
+            if self._unread_control_bytes > UNREAD_CONTROL_BYTES_MAX:
                 self.end(UnreadResponsesError())
 
     def end(self, error: EtcdError) -> None:
@@ -377,11 +381,11 @@ class WatchStream:
 
     def _clean_up(self) -> None:
         self._member.streams.remove(self.end)
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        if self._progress_timer is not None:
+            self._progress_timer.cancel()
+            self._progress_timer = None
         by_id, self._watches_by_id = self._watches_by_id, {}
         self._traffic.watches -= len(by_id)
-        self._progress_watches = {}
+        self._progress_notify_watches = {}
         for state in by_id.values():
             self._watches.cancel(state.watch)

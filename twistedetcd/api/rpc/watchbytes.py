@@ -20,22 +20,28 @@ _EVENTS_TAG = b"\x5a"  # 11
 CREATED_FIELD = b"\x18\x01"  # 3
 CANCELED_FIELD = b"\x20\x01"  # 4
 _FRAGMENT_FIELD = b"\x38\x01"  # 7
-_ID_BYTES_MAX = 11
-_UINT64 = 2**64 - 1
-_PRECOMPUTED_LENGTHS = 1 << 12
-_EVENT_PREFIXES = tuple(_EVENTS_TAG + varint(length) for length in range(_PRECOMPUTED_LENGTHS))
+_WATCH_ID_BYTES_MAX = 11
+_UINT64_MASK = 2**64 - 1
+_EVENT_PREFIX_TABLE_SIZE = 1 << 12
+_EVENT_TAG_AND_LENGTH = tuple(_EVENTS_TAG + varint(length) for length in range(_EVENT_PREFIX_TABLE_SIZE))
 
 
-def id_field(watch_id: int) -> bytes:
+def watch_id_field(watch_id: int) -> bytes:
     """Encode the watch ID field, which is omitted for zero."""
-    return _WATCH_ID_TAG + varint(watch_id & _UINT64) if watch_id else b""
+    return _WATCH_ID_TAG + varint(watch_id & _UINT64_MASK) if watch_id else b""
 
 
 def encode_rejection(header: bytes, reason: str) -> bytes:
     """Encode the response that rejects a watch creation."""
     text = reason.encode()
     return (
-        header + id_field(-1) + CREATED_FIELD + CANCELED_FIELD + _CANCEL_REASON_TAG + varint(len(text)) + text
+        header
+        + watch_id_field(-1)
+        + CREATED_FIELD
+        + CANCELED_FIELD
+        + _CANCEL_REASON_TAG
+        + varint(len(text))
+        + text
     )
 
 
@@ -46,8 +52,8 @@ def encode_compacted(header: bytes, id: bytes, compact_revision: int) -> bytes:
 
 def events_field(events: Sequence[bytes]) -> bytes:
     """Join encoded events into the ``events`` field of a response."""
-    if len(events) > 1 and max(map(len, events)) < _PRECOMPUTED_LENGTHS:
-        prefixes = map(_EVENT_PREFIXES.__getitem__, map(len, events))
+    if len(events) > 1 and max(map(len, events)) < _EVENT_PREFIX_TABLE_SIZE:
+        prefixes = map(_EVENT_TAG_AND_LENGTH.__getitem__, map(len, events))
         return b"".join(chain.from_iterable(zip(prefixes, events, strict=True)))  # in C from end to end
     return b"".join([_event_field(event) for event in events])
 
@@ -55,35 +61,37 @@ def events_field(events: Sequence[bytes]) -> bytes:
 def _event_field(event: bytes) -> bytes:
     length = len(event)
     return (
-        _EVENT_PREFIXES[length] if length < _PRECOMPUTED_LENGTHS else _EVENTS_TAG + varint(length)
+        _EVENT_TAG_AND_LENGTH[length] if length < _EVENT_PREFIX_TABLE_SIZE else _EVENTS_TAG + varint(length)
     ) + event
 
 
 class EncodedEvents:
     """A batch of events, encoded once for any number of watches."""
 
-    __slots__ = ("_header", "_id", "_message", "batch", "events")
+    __slots__ = ("_cached_response", "_cached_watch_id", "_header", "batch", "events")
 
     def __init__(self, header: bytes, batch: Batch) -> None:
         self.batch = batch
         self.events = events_field(batch.events)
         self._header = header
         # The last response for a single watch: most streams have one, with the same id.
-        self._id: bytes | None = None
-        self._message = b""
+        self._cached_watch_id: bytes | None = None
+        self._cached_response = b""
 
     def messages(self, ids: Sequence[bytes]) -> bytes:
         """Return one length-prefixed response per watch ID."""
         header, events = self._header, self.events
         if len(ids) == 1:
             [id] = ids
-            if id != self._id:
+            if id != self._cached_watch_id:
                 response = b"%b%b%b" % (header, id, events)
-                self._id, self._message = id, message_prefix(len(response)) + response
-            return self._message
+                self._cached_watch_id, self._cached_response = id, message_prefix(len(response)) + response
+            return self._cached_response
         length = len(header) + len(events)
         # By the length of an id: the bytes that come before it.
-        prefixes = [message_prefix(length + id_length) + header for id_length in range(_ID_BYTES_MAX + 1)]
+        prefixes = [
+            message_prefix(length + id_length) + header for id_length in range(_WATCH_ID_BYTES_MAX + 1)
+        ]
         return b"".join([piece for id in ids for piece in (prefixes[len(id)], id, events)])
 
     def fragments(self, id: bytes, bytes_max: int) -> Iterator[bytes]:

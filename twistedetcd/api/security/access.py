@@ -28,9 +28,9 @@ from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import Waiter
 
-Check: TypeAlias = Callable[[Caller], None]
+PermissionCheck: TypeAlias = Callable[[Caller], None]
 """A permission check that raises `EtcdError` to deny the caller."""
-Admit: TypeAlias = Callable[[Any, Callable[[], None]], None]
+CallAuthorizer: TypeAlias = Callable[[Any, Callable[[], None]], None]
 """Authorizes a call and runs its handler, which may raise `EtcdError`; fails the call if denied."""
 
 
@@ -41,24 +41,24 @@ class Access:
         self._member = member
         self._etcd_members = member.clustering.etcd_members
         self.identity = identity
-        self._caller = identity.caller
+        self._identify_caller = identity.caller
         self.auth = member.auth
         self.permissions = Permissions(member.auth, member.leases.lessor)
 
-    def check(self, call: ServerCall, check: Check) -> Caller:
+    def check(self, call: ServerCall, check: PermissionCheck) -> Caller:
         """
         Check an RPC's permissions and return its user, or raise `EtcdError`.
 
         The member must already have applied all committed entries.
         """
-        caller = self._caller(call)
+        caller = self._identify_caller(call)
         check(caller)
         return caller
 
     def admit(
         self,
         call: ServerCall,
-        check: Check,
+        check: PermissionCheck,
         proceed: Callable[[Caller | None], None],
         refused: Callable[[EtcdError], None],
     ) -> None:
@@ -71,11 +71,11 @@ class Access:
         try:
             caller = self.check(call, check) if self.auth.enabled else None
         except EtcdError:
-            self._admit_after_catch_up(_PendingCheck(call, check, proceed, refused))
+            self._admit_after_catch_up(_PendingPermissionCheck(call, check, proceed, refused))
         else:
             _proceed_or_refuse(caller, proceed, refused)
 
-    def _admit_after_catch_up(self, pending: _PendingCheck) -> None:
+    def _admit_after_catch_up(self, pending: _PendingPermissionCheck) -> None:
         """
         Retry a denied permission check after applying all committed entries.
 
@@ -83,11 +83,11 @@ class Access:
         """
         try:
             self._member.require_leader()
-            self._member.read(self._recheck, pending, None, for_learners=True)
+            self._member.read(self._retry_permission_check, pending, None, for_learners=True)
         except EtcdError as error:
             pending.refused(error)
 
-    def _recheck(self, pending: _PendingCheck, _: None) -> None:
+    def _retry_permission_check(self, pending: _PendingPermissionCheck, _: None) -> None:
         try:
             caller = self.check(pending.call, pending.check) if self.auth.enabled else None
         except EtcdError as error:
@@ -103,19 +103,19 @@ class Access:
         """Run ``proceed`` if the caller has the root role or auth is disabled; otherwise fail the call."""
         self._admit_call(call, self.auth.check_root_role, proceed)
 
-    def _admit_call(self, call: ServerCall, check: Check, proceed: Callable[[], None]) -> None:
+    def _admit_call(self, call: ServerCall, check: PermissionCheck, proceed: Callable[[], None]) -> None:
         if self.auth.enabled:
             self.admit(call, check, lambda caller: proceed(), partial(fail_with_etcd_error, call))
         else:
             proceed()
 
-    def when_authorized(self, call: ServerCall, check: Check) -> Deferred[Caller | None]:
+    def when_authorized(self, call: ServerCall, check: PermissionCheck) -> Deferred[Caller | None]:
         """Return a Deferred that fires with the authorized caller or fails with `EtcdError`."""
         admitted: Deferred[Caller | None] = Deferred()
         self.admit(call, check, admitted.callback, admitted.errback)
         return admitted
 
-    def authorize_linearizable(self, call: ServerCall, check: Check) -> Deferred[Caller | None]:
+    def authorize_linearizable(self, call: ServerCall, check: PermissionCheck) -> Deferred[Caller | None]:
         """
         Catch up with the cluster, then check the caller of a linearizable read.
 
@@ -127,7 +127,7 @@ class Access:
         Raises:
             EtcdError: The caller is refused, or the member cannot catch up.
         """
-        caught_up = self._member.caught_up()
+        caught_up = self._member.wait_for_read_index()
         return caught_up.addCallback(lambda _: self.check(call, check) if self.auth.enabled else None)
 
     def propose(
@@ -170,7 +170,7 @@ class Access:
             )
         if etcd_hazards.has_fallible_range(transaction, self.auth.enabled):
             # This member applies the original, so that the response has the shape of the request.
-            message, raw = TxnRequest.FromString(raw), etcd_hazards.with_nested_ranges(raw)
+            message, raw = TxnRequest.FromString(raw), etcd_hazards.wrap_ranges_in_txns(raw)
         self._member.propose(kind, raw, message, waiter, caller)
 
     def _check_proposal(self, kind: str, caller: Caller, message: Any) -> None:
@@ -193,11 +193,11 @@ def check_user(caller: Caller) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class _PendingCheck:
+class _PendingPermissionCheck:
     """A denied permission check, to be retried once this member has applied all committed entries."""
 
     call: ServerCall
-    check: Check
+    check: PermissionCheck
     proceed: Callable[[Caller | None], None]
     refused: Callable[[EtcdError], None]
 

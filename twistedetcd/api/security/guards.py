@@ -2,7 +2,7 @@
 The access policy of every gRPC method, and the guard that enforces it.
 
 `twistedetcd.api.methods.methods` passes each handler through `guard`, which has no default: a member does not
-start with a method that is missing from `POLICIES`.  gRPC, the JSON gateway and the in-process client share
+start with a method that is not in `RPC_POLICIES`.  gRPC, the JSON gateway and the in-process client share
 the resulting table.
 """
 
@@ -13,14 +13,14 @@ from enum import Enum, auto
 from types import MappingProxyType
 
 from twistedetcd.api.calls import check_metadata, fail_with_etcd_error, reject_on_learner
-from twistedetcd.api.security.access import Access, Admit
+from twistedetcd.api.security.access import Access, CallAuthorizer
 from twistedetcd.errors import EtcdError
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 
 
-class Policy(Enum):
+class AccessPolicy(Enum):
     """Which callers may use a method while authentication is enabled."""
 
     PUBLIC = auto()
@@ -36,39 +36,45 @@ class Policy(Enum):
     """
 
 
-_SERVICES = {
-    "etcdserverpb.KV": {Policy.PER_REQUEST: "Range RangeStream Put DeleteRange Txn", Policy.ROOT: "Compact"},
-    "etcdserverpb.Watch": {Policy.PER_REQUEST: "Watch"},
+_POLICIES_BY_SERVICE = {
+    "etcdserverpb.KV": {
+        AccessPolicy.PER_REQUEST: "Range RangeStream Put DeleteRange Txn",
+        AccessPolicy.ROOT: "Compact",
+    },
+    "etcdserverpb.Watch": {AccessPolicy.PER_REQUEST: "Watch"},
     "etcdserverpb.Lease": {
-        Policy.USER: "LeaseGrant LeaseRevoke LeaseTimeToLive",
-        Policy.PER_REQUEST: "LeaseKeepAlive LeaseLeases",
+        AccessPolicy.USER: "LeaseGrant LeaseRevoke LeaseTimeToLive",
+        AccessPolicy.PER_REQUEST: "LeaseKeepAlive LeaseLeases",
     },
     "etcdserverpb.Cluster": {
-        Policy.USER: "MemberList",
-        Policy.ROOT: "MemberRemove MemberUpdate MemberPromote",
-        Policy.PER_REQUEST: "MemberAdd",
+        AccessPolicy.USER: "MemberList",
+        AccessPolicy.ROOT: "MemberRemove MemberUpdate MemberPromote",
+        AccessPolicy.PER_REQUEST: "MemberAdd",
     },
     "etcdserverpb.Maintenance": {
-        Policy.USER: "Status",
-        Policy.ROOT: "Hash HashKV MoveLeader Downgrade Defragment",
-        Policy.PER_REQUEST: "Alarm Snapshot",
+        AccessPolicy.USER: "Status",
+        AccessPolicy.ROOT: "Hash HashKV MoveLeader Downgrade Defragment",
+        AccessPolicy.PER_REQUEST: "Alarm Snapshot",
     },
     "etcdserverpb.Auth": {
-        Policy.PUBLIC: "Authenticate",
-        Policy.ROOT: "AuthEnable AuthDisable UserDelete UserGrantRole UserRevokeRole "
+        AccessPolicy.PUBLIC: "Authenticate",
+        AccessPolicy.ROOT: "AuthEnable AuthDisable UserDelete UserGrantRole UserRevokeRole "
         "RoleAdd RoleDelete RoleGrantPermission RoleRevokePermission",
-        Policy.PER_REQUEST: "AuthStatus UserAdd UserChangePassword UserGet UserList RoleGet RoleList",
+        AccessPolicy.PER_REQUEST: "AuthStatus UserAdd UserChangePassword UserGet UserList RoleGet RoleList",
     },
-    "v3lockpb.Lock": {Policy.PER_REQUEST: "Lock Unlock"},
-    "v3electionpb.Election": {Policy.PER_REQUEST: "Campaign Proclaim Leader Observe Resign"},
-    "grpc.health.v1.Health": {Policy.PUBLIC: "Check List Watch"},
-    "twistedetcdpb.Inspect": {Policy.USER: "Browse Changes Usage Times Overview", Policy.ROOT: "Top"},
+    "v3lockpb.Lock": {AccessPolicy.PER_REQUEST: "Lock Unlock"},
+    "v3electionpb.Election": {AccessPolicy.PER_REQUEST: "Campaign Proclaim Leader Observe Resign"},
+    "grpc.health.v1.Health": {AccessPolicy.PUBLIC: "Check List Watch"},
+    "twistedetcdpb.Inspect": {
+        AccessPolicy.USER: "Browse Changes Usage Times Overview",
+        AccessPolicy.ROOT: "Top",
+    },
 }
 
-POLICIES: Mapping[str, Policy] = MappingProxyType(
+RPC_POLICIES: Mapping[str, AccessPolicy] = MappingProxyType(
     {
         f"/{service}/{name}": policy
-        for service, policies in _SERVICES.items()
+        for service, policies in _POLICIES_BY_SERVICE.items()
         for policy, names in policies.items()
         for name in names.split()
     }
@@ -89,15 +95,17 @@ def guard(member: EtcdServer, access: Access, path: str, handler: Method) -> Met
     Raises:
         LookupError: The method has no policy.
     """
-    if path not in POLICIES:
+    if path not in RPC_POLICIES:
         raise LookupError(f"{path} has no access policy: add one to {__name__}")
-    admit = {Policy.USER: access.require_user, Policy.ROOT: access.require_root}.get(POLICIES[path])
+    admit = {AccessPolicy.USER: access.require_user, AccessPolicy.ROOT: access.require_root}.get(
+        RPC_POLICIES[path]
+    )
     if admit is not None:
         handler = _with_access_check(member, admit, handler)
     return handler if path in _METHODS_SERVED_BY_LEARNERS else reject_on_learner(member, handler)
 
 
-def _with_access_check(member: EtcdServer, admit: Admit, handler: Method) -> Method:
+def _with_access_check(member: EtcdServer, admit: CallAuthorizer, handler: Method) -> Method:
     handle = handler.unary
     assert handle is not None, "a stream must check each request message"
 

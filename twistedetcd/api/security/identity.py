@@ -30,8 +30,8 @@ class Identity:
     def __init__(self, auth: AuthStore, tokens: Tokens, certificates: bool = False) -> None:
         self._auth = auth
         self.tokens = tokens
-        self._caller = tokens.caller
-        self._certificates = certificates
+        self._caller_of_token = tokens.caller
+        self._uses_client_cert_auth = certificates
 
     def caller(self, call: ServerCall) -> Caller:
         """Return the caller, or `ANONYMOUS` if anonymous. Raise `InvalidAuthTokenError` for a bad token."""
@@ -39,12 +39,12 @@ class Identity:
         if metadata is not None and metadata.user is not None:
             return Caller(metadata.user, self._auth.revision)
         if metadata is not None and metadata.token is not None:
-            caller = self._caller(metadata.token)
+            caller = self._caller_of_token(metadata.token)
             if caller is None:
                 raise InvalidAuthTokenError
             return caller
         # A gateway presents its own certificate, not its client's.
-        if self._certificates and not (metadata is not None and metadata.is_from_gateway):
+        if self._uses_client_cert_auth and not (metadata is not None and metadata.is_from_gateway):
             name = call.connection.common_name
             if name is not None:
                 return Caller(name, self._auth.revision)

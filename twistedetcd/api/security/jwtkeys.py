@@ -21,9 +21,9 @@ from twistedetcd.config.tokens import SignedTokenOptions
 from twistedetcd.errors import MemberError
 
 _PEM_BODY = re.compile(rb"-----BEGIN [^\n]*?-----(.*?)-----END ", re.DOTALL)
-_PRIVATE_LOADERS = (partial(load_der_private_key, password=None),)
-_PUBLIC_LOADERS = (load_der_public_key, lambda der: x509.load_der_x509_certificate(der).public_key())
-_KEY_TYPES: dict[str, tuple[type, ...]] = {
+_PRIVATE_KEY_LOADERS = (partial(load_der_private_key, password=None),)
+_PUBLIC_KEY_LOADERS = (load_der_public_key, lambda der: x509.load_der_x509_certificate(der).public_key())
+_KEY_TYPES_BY_ALGORITHM: dict[str, tuple[type, ...]] = {
     "RS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),
     "PS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),
     "ES": (ec.EllipticCurvePrivateKey, ec.EllipticCurvePublicKey),
@@ -31,19 +31,19 @@ _KEY_TYPES: dict[str, tuple[type, ...]] = {
 }
 
 
-class _AnySecretHMAC(HMACAlgorithm):
+class _PermissiveHMAC(HMACAlgorithm):
     """
     HMAC that accepts any bytes as its secret, as etcd does.
 
     PyJWT rejects secrets that look like PEM, DER, SSH or JWK keys, to protect verifiers that accept both
-    symmetric and asymmetric algorithms.  `Keys` accepts exactly one algorithm.
+    symmetric and asymmetric algorithms.  `JWTKeys` accepts exactly one algorithm.
     """
 
     def prepare_key(self, key: str | bytes) -> bytes:
         return key.encode() if isinstance(key, str) else key
 
 
-class Keys:
+class JWTKeys:
     """
     The keys of one signing algorithm.
 
@@ -57,13 +57,13 @@ class Keys:
     """
 
     def __init__(self, method: str, signing: Any, verifying: Any) -> None:
-        self._method = method
+        self._signing_method = method
         self._signing_key = signing
         self._verification_key = verifying
         self.can_sign = signing is not None
         algorithm = get_algorithm_by_name(method)
         if isinstance(algorithm, HMACAlgorithm):
-            algorithm = _AnySecretHMAC(algorithm.hash_alg)
+            algorithm = _PermissiveHMAC(algorithm.hash_alg)
         algorithm.prepare_key(verifying)  # raises if the key does not suit the algorithm
         self._jws = PyJWS(algorithms=[])
         self._jws.register_algorithm(method, algorithm)
@@ -72,7 +72,7 @@ class Keys:
         """Return a token with these claims."""
         payload = json.dumps(claims, separators=(",", ":")).encode()
         with warnings.catch_warnings(action="ignore"):  # PyJWT warns of short keys, which etcd accepts
-            return self._jws.encode(payload, self._signing_key, self._method)
+            return self._jws.encode(payload, self._signing_key, self._signing_method)
 
     def verify(self, token: str) -> dict[str, Any]:
         """
@@ -83,7 +83,7 @@ class Keys:
         """
         try:
             with warnings.catch_warnings(action="ignore"):
-                claims = json.loads(self._jws.decode(token, self._verification_key, [self._method]))
+                claims = json.loads(self._jws.decode(token, self._verification_key, [self._signing_method]))
         except (PyJWTError, ValueError, RecursionError) as error:
             raise ValueError(type(error).__name__) from error
         if not isinstance(claims, dict):
@@ -91,7 +91,7 @@ class Keys:
         return claims
 
 
-def read_keys(options: SignedTokenOptions) -> Keys:
+def read_keys(options: SignedTokenOptions) -> JWTKeys:
     """
     Read the keys and, if there is a signing key, sign and verify a trial token.
 
@@ -104,7 +104,7 @@ def read_keys(options: SignedTokenOptions) -> Keys:
     else:
         signing, verifying = _read_key_pair(options)
     try:
-        keys = Keys(method, signing, verifying)
+        keys = JWTKeys(method, signing, verifying)
         if keys.can_sign:
             keys.verify(keys.sign({}))
     except (PyJWTError, ValueError, TypeError) as error:
@@ -126,8 +126,8 @@ def _read_key_pair(options: SignedTokenOptions) -> tuple[Any, Any]:
     private, public = options.private_key_file, options.public_key_file
     if not private and not public:
         raise MemberError(f"--auth-token: {options.method} needs priv-key or pub-key")
-    signing: Any = _read_pem(private, _PRIVATE_LOADERS, options.method) if private else None
-    verifying = _read_pem(public, _PUBLIC_LOADERS, options.method) if public else signing.public_key()
+    signing: Any = _read_pem(private, _PRIVATE_KEY_LOADERS, options.method) if private else None
+    verifying = _read_pem(public, _PUBLIC_KEY_LOADERS, options.method) if public else signing.public_key()
     if signing is not None and signing.public_key() != verifying:
         raise MemberError(
             f"--auth-token: the keys in {private} and {public} do not belong together; "
@@ -146,7 +146,7 @@ def _read_pem(path: str, loaders: Sequence[Callable[[bytes], Any]], method: str)
             except (ValueError, TypeError, UnsupportedAlgorithm) as error:
                 reason = str(error)
                 continue
-            if not isinstance(key, _KEY_TYPES[method[:2]]):
+            if not isinstance(key, _KEY_TYPES_BY_ALGORITHM[method[:2]]):
                 raise MemberError(f"--auth-token: the key in {path} is unsuitable for {method}")
             return key
     raise MemberError(f"--auth-token: {path} contains no usable PEM key: {reason}")

@@ -21,8 +21,8 @@ from twistedetcd.protocols.grpc.calls import ServerCall
 QUEUED_HASHES_MAX = 1000
 BCRYPT_COST = 10
 PASSWORD_BYTES_MAX = 72  # bcrypt's
-_SALT_LETTERS = "./" + string.ascii_uppercase + string.ascii_lowercase + string.digits  # six bits each
-_SALT_LAST_LETTERS = ".Oeu"  # the last character encodes only two of the 128 bits
+_SALT_ALPHABET = "./" + string.ascii_uppercase + string.ascii_lowercase + string.digits  # six bits each
+_SALT_LAST_CHAR_ALPHABET = ".Oeu"  # the last character encodes only two of the 128 bits
 
 
 class Passwords:
@@ -44,9 +44,9 @@ class Passwords:
         refuse: Callable[[], TooManyRequestsError] = TooManyRequestsError,
     ) -> None:
         self._run_in_thread = run
-        self._cost = cost
+        self._bcrypt_cost = cost
         self._randrange = randrange
-        self._refuse = refuse
+        self._build_overload_error = refuse
         self._queued_count = 0
 
     def hash(self, password: str, call: ServerCall) -> Deferred[bytes]:
@@ -58,7 +58,7 @@ class Passwords:
             TooManyRequestsError: `QUEUED_HASHES_MAX` passwords are already queued.
             TimeoutError: The call ended while its password was still queued.
         """
-        return self._enqueue(lambda: self._hash(password.encode()), call)
+        return self._enqueue_bcrypt_job(lambda: self._hash(password.encode()), call)
 
     def matches(self, password: str, hashed: bytes, call: ServerCall) -> Deferred[bool]:
         """
@@ -68,11 +68,13 @@ class Passwords:
             TooManyRequestsError: `QUEUED_HASHES_MAX` passwords are already queued.
             TimeoutError: The call ended while its password was still queued.
         """
-        return self._enqueue(lambda: self._matches(password.encode()[:PASSWORD_BYTES_MAX], hashed), call)
+        return self._enqueue_bcrypt_job(
+            lambda: self._password_matches_hash(password.encode()[:PASSWORD_BYTES_MAX], hashed), call
+        )
 
-    def _enqueue(self, work: Callable[[], Any], call: ServerCall) -> Deferred[Any]:
+    def _enqueue_bcrypt_job(self, work: Callable[[], Any], call: ServerCall) -> Deferred[Any]:
         if self._queued_count >= QUEUED_HASHES_MAX:
-            return fail(self._refuse())
+            return fail(self._build_overload_error())
         self._queued_count += 1
 
         def run_unless_cancelled() -> Any:
@@ -80,19 +82,19 @@ class Passwords:
                 raise TimeoutError
             return work()
 
-        return self._run_in_thread(run_unless_cancelled).addBoth(self._release_slot)
+        return self._run_in_thread(run_unless_cancelled).addBoth(self._release_queue_slot)
 
-    def _release_slot(self, result: Any) -> Any:
+    def _release_queue_slot(self, result: Any) -> Any:
         self._queued_count -= 1
         return result
 
     def _hash(self, password: bytes) -> bytes:
-        letters = [_SALT_LETTERS[self._randrange(len(_SALT_LETTERS))] for _ in range(21)]
-        letters.append(_SALT_LAST_LETTERS[self._randrange(len(_SALT_LAST_LETTERS))])
+        letters = [_SALT_ALPHABET[self._randrange(len(_SALT_ALPHABET))] for _ in range(21)]
+        letters.append(_SALT_LAST_CHAR_ALPHABET[self._randrange(len(_SALT_LAST_CHAR_ALPHABET))])
         # etcd uses the same $2a$ prefix, so hashes are interchangeable.
-        return bcrypt.hashpw(password, f"$2a${self._cost:02}${''.join(letters)}".encode())
+        return bcrypt.hashpw(password, f"$2a${self._bcrypt_cost:02}${''.join(letters)}".encode())
 
-    def _matches(self, password: bytes, hashed: bytes) -> bool:
+    def _password_matches_hash(self, password: bytes, hashed: bytes) -> bool:
         try:
             return bcrypt.checkpw(password, hashed)
         except ValueError:  # not a hash
@@ -100,7 +102,7 @@ class Passwords:
             return False
 
 
-def check_length(password: str) -> None:
+def check_password_length(password: str) -> None:
     """Raise `PasswordTooLongError` if bcrypt would truncate the password."""
     if len(password.encode()) > PASSWORD_BYTES_MAX:
         raise PasswordTooLongError

@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
-from twistedetcd.api.security.jwtkeys import Keys, read_keys
+from twistedetcd.api.security.jwtkeys import JWTKeys, read_keys
 from twistedetcd.apply import request as kinds
 from twistedetcd.auth.store import Caller
 from twistedetcd.config.tokens import SignedTokenOptions
@@ -27,7 +27,7 @@ from twistedetcd.pb.rpc_pb2 import AuthenticateResponse
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import DeferredWaiter
 
-PREFIX_LENGTH = 16  # random letters of each simple token
+TOKEN_PREFIX_LENGTH = 16  # random letters of each simple token
 SWEEP_INTERVAL_SECONDS = 1.0
 JWT_CACHE_MAX = 10_000  # size at which the cache of verified JWTs is cleared
 
@@ -78,7 +78,7 @@ class SimpleTokens:
         cached = self._callers_by_token.get(token)
         if cached is None:
             user_of = self._auth.sessions.user_by_token
-            session = token if token in user_of else _with_index_offset(token, 1)
+            session = token if token in user_of else _offset_token_index(token, 1)
             if session not in user_of:
                 return None
             cached = self._callers_by_token[token] = Caller(user_of[session], self._auth.revision), session
@@ -97,29 +97,29 @@ class SimpleTokens:
             token = next(iter(expiry_times))
             del expiry_times[token]
             self._callers_by_token.pop(token, None)
-            self._callers_by_token.pop(_with_index_offset(token, -1), None)
+            self._callers_by_token.pop(_offset_token_index(token, -1), None)
             sessions.invalidate(token)
 
     def log_in(self, name: str) -> Deferred[bytes]:
         """Issue a token and replicate it through Raft."""
         letters = string.ascii_letters
-        prefix = "".join([letters[self._randrange(len(letters))] for _ in range(PREFIX_LENGTH)])
+        prefix = "".join([letters[self._randrange(len(letters))] for _ in range(TOKEN_PREFIX_LENGTH)])
         request = InternalAuthenticateRequest(name=name, simple_token=prefix)
         reply = DeferredWaiter()
         self._member.propose(kinds.AUTHENTICATE, request.SerializeToString(), request, reply)
         return reply.done.addCallback(
-            lambda response: Deferred.fromCoroutine(self._in_compatible_format(response))
+            lambda response: Deferred.fromCoroutine(self._use_compatible_token_format(response))
         )
 
-    async def _in_compatible_format(self, encoded: bytes) -> bytes:
+    async def _use_compatible_token_format(self, encoded: bytes) -> bytes:
         """Use etcd's token format, unless a member of an earlier release would reject that."""
         response = AuthenticateResponse.FromString(encoded)
         if not await self._member.clustering.capabilities.any_peer_lacks(kinds.ETCD_TOKENS_CAPABILITY):
-            response.token = _with_index_offset(response.token, -1)
+            response.token = _offset_token_index(response.token, -1)
         return response.SerializeToString()
 
 
-def _with_index_offset(token: str, offset: int) -> str:
+def _offset_token_index(token: str, offset: int) -> str:
     """Add an offset to a simple token's index; return a malformed token unchanged."""
     parts = re.fullmatch(r"(.*)\.([1-9][0-9]{0,19})", token)
     return token if parts is None else f"{parts[1]}.{int(parts[2]) + offset}"
@@ -143,28 +143,31 @@ class SignedTokens:
         self._member = member
         self._options = options
         self._wall_clock = wall_clock
-        self._verified_cache: dict[str, tuple[Caller, float]] = {}
+        self._verified_token_cache: dict[str, tuple[Caller, float]] = {}
         self._keys_checked_at = member.clock.seconds()
-        self._key_file_stamps = self._stat_key_files()
+        self._key_file_fingerprints = self._stat_key_files()
         self._keys = read_keys(options)
 
     def stop(self) -> None:
         """Do nothing: the JWT provider has no timers to cancel."""
 
     def _stat_key_files(self) -> list[tuple[int, int, int] | None]:
-        return [_file_stamp(path) for path in (self._options.private_key_file, self._options.public_key_file)]
+        return [
+            _file_fingerprint(path)
+            for path in (self._options.private_key_file, self._options.public_key_file)
+        ]
 
-    def _current_keys(self) -> Keys:
+    def _current_keys(self) -> JWTKeys:
         """Return the keys, reloading changed files. If that fails, keep the previous keys."""
         now = self._member.clock.seconds()
         if now - self._keys_checked_at >= 1:
             self._keys_checked_at = now
             try:
                 stamps = self._stat_key_files()
-                if stamps != self._key_file_stamps:
-                    self._key_file_stamps = stamps
+                if stamps != self._key_file_fingerprints:
+                    self._key_file_fingerprints = stamps
                     self._keys = read_keys(self._options)
-                    self._verified_cache.clear()
+                    self._verified_token_cache.clear()
             except MemberError as error:
                 self._log.warn("cannot reload JWT keys; keeping the previous keys: {error}", error=error)
         return self._keys
@@ -172,18 +175,18 @@ class SignedTokens:
     def caller(self, token: str) -> Caller | None:
         """Return the user that a JWT identifies, or `None` if the token is invalid or expired."""
         keys = self._current_keys()
-        cached = self._verified_cache.get(token)
+        cached = self._verified_token_cache.get(token)
         if cached is None:
             cached = self._verify(token, keys)
             if cached is None:
                 return None
-            if len(self._verified_cache) >= JWT_CACHE_MAX:
-                self._verified_cache.clear()
-            self._verified_cache[token] = cached
+            if len(self._verified_token_cache) >= JWT_CACHE_MAX:
+                self._verified_token_cache.clear()
+            self._verified_token_cache[token] = cached
         caller, expires = cached
         return caller if self._wall_clock() < expires else None
 
-    def _verify(self, token: str, keys: Keys) -> tuple[Caller, float] | None:
+    def _verify(self, token: str, keys: JWTKeys) -> tuple[Caller, float] | None:
         try:
             claims = keys.verify(token)
         except ValueError as error:
@@ -218,7 +221,7 @@ class SignedTokens:
         return succeed(header + AuthenticateResponse(token=token).SerializeToString())
 
 
-def _file_stamp(path: str) -> tuple[int, int, int] | None:
+def _file_fingerprint(path: str) -> tuple[int, int, int] | None:
     """Return a file's ctime, size and inode, or ``None`` if it is inaccessible."""
     try:
         status = os.stat(path)

@@ -18,7 +18,7 @@ from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import EXIT_BAD_FEATURE, EXIT_INVALID_INPUT, CommandError
 from twistedetcd.cli.flags import SWITCH, TEXT, Flag
 from twistedetcd.cli.numbers import quoted
-from twistedetcd.cli.progress import UNFINISHED_FRACTION_MAX, progress
+from twistedetcd.cli.progress import INCOMPLETE_PROGRESS_MAX, make_progress_bar
 from twistedetcd.client.txn import prefix, range_of
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.rpc_pb2 import (
@@ -31,7 +31,7 @@ from twistedetcd.pb.rpc_pb2 import (
 
 PERF_DURATION_SECONDS = 60
 CLEANUP_TIMEOUT_SECONDS = 30.0
-LATENCY_SECONDS_MAX, STDDEV_SECONDS_MAX, THROUGHPUT_RATIO_MIN = 0.5, 0.1, 0.9
+PASSING_LATENCY_SECONDS_MAX, PASSING_STDDEV_SECONDS_MAX, PASSING_THROUGHPUT_RATIO_MIN = 0.5, 0.1, 0.9
 MEMORY_METRIC = "process_resident_memory_bytes"
 _WORKLOAD_ALIASES = {
     "s": "s",
@@ -48,8 +48,8 @@ _WORKLOAD_ALIASES = {
 class _Workload(NamedTuple):
     """A workload: puts (per second for ``perf``, in total for ``datascale``) and concurrent clients."""
 
-    puts: int
-    clients: int
+    put_count_or_rate: int
+    client_count: int
 
 
 _PERF_WORKLOADS = {
@@ -157,7 +157,7 @@ async def _check_perf(ctl: Invocation) -> None:
     clock, key_prefix = ctl.runtime.reactor, ctl.flags["prefix"]
     await _require_empty_prefix(ctl, f"'{ctl.program} del --prefix {key_prefix}'")
     puts = _LoadGenerator(ctl, 256, bytes(1024))
-    report, numbers, started_at = progress(), count(), clock.seconds()
+    report, numbers, started_at = make_progress_bar(), count(), clock.seconds()
     is_interrupted = False
 
     def on_interrupt(_: None) -> None:
@@ -167,14 +167,14 @@ async def _check_perf(ctl: Invocation) -> None:
     ctl.runtime.when_interrupted().addCallback(on_interrupt)
 
     async def put_at_target_rate() -> None:
-        while not is_interrupted and (due := next(numbers) / load.puts) < PERF_DURATION_SECONDS:
+        while not is_interrupted and (due := next(numbers) / load.put_count_or_rate) < PERF_DURATION_SECONDS:
             delay_seconds = started_at + due - clock.seconds()
             if delay_seconds > 0:
                 await ctl.pause(delay_seconds)
             await puts.put_random_key()
-            report(min(due / PERF_DURATION_SECONDS, UNFINISHED_FRACTION_MAX))
+            report(min(due / PERF_DURATION_SECONDS, INCOMPLETE_PROGRESS_MAX))
 
-    await _run_clients_concurrently(load.clients, put_at_target_rate)
+    await _run_clients_concurrently(load.client_count, put_at_target_rate)
     report(1.0)
     total = clock.seconds() - started_at
     await _delete_test_keys(ctl, ctl.flags["auto-compact"])
@@ -199,8 +199,11 @@ def _report_perf_results(
         sum((latency - average) ** 2 for latency in puts.latencies_seconds) / len(puts.latencies_seconds)
     )
     slowest = max(puts.latencies_seconds)
-    throughput_ok, is_fast = rate / load.puts > THROUGHPUT_RATIO_MIN, slowest <= LATENCY_SECONDS_MAX
-    deviation_ok = deviation <= STDDEV_SECONDS_MAX
+    throughput_ok, is_fast = (
+        rate / load.put_count_or_rate > PASSING_THROUGHPUT_RATIO_MIN,
+        slowest <= PASSING_LATENCY_SECONDS_MAX,
+    )
+    deviation_ok = deviation <= PASSING_STDDEV_SECONDS_MAX
     writes = f"{int(rate) + 1} writes/s"
     ctl.output.write_lines(
         [
@@ -220,18 +223,19 @@ async def _check_datascale(ctl: Invocation) -> None:
     puts = _LoadGenerator(ctl, 512, bytes(512))
     ctl.output.write_lines(
         [
-            f"Start data scale check for work load [{load.puts} key-value pairs, 1024 bytes per key-value, "
-            f"{load.clients} concurrent clients]."
+            f"Start data scale check for work load [{load.put_count_or_rate} key-value pairs, "
+            "1024 bytes per key-value, "
+            f"{load.client_count} concurrent clients]."
         ]
     )
-    report, numbers = progress(), count()
+    report, numbers = make_progress_bar(), count()
 
     async def put_remaining_keys() -> None:
-        while (number := next(numbers)) < load.puts:
+        while (number := next(numbers)) < load.put_count_or_rate:
             await puts.put_random_key()
-            report(min(number / load.puts, UNFINISHED_FRACTION_MAX))
+            report(min(number / load.put_count_or_rate, INCOMPLETE_PROGRESS_MAX))
 
-    await _run_clients_concurrently(load.clients, put_remaining_keys)
+    await _run_clients_concurrently(load.client_count, put_remaining_keys)
     report(1.0)
     after = _fetch_resident_bytes(ctl, endpoint, "after")
     await _delete_test_keys(ctl, ctl.flags["auto-compact"])
@@ -259,7 +263,7 @@ def _fetch_resident_bytes(ctl: Invocation, endpoint: str, when: str) -> float:
 
 
 def _workload_flags(name: str, loads: dict[str, _Workload], unit: str) -> tuple[Flag, ...]:
-    sizes = ", ".join(f"{size} ({load.puts})" for size, load in loads.items())
+    sizes = ", ".join(f"{size} ({load.put_count_or_rate})" for size, load in loads.items())
     return (
         Flag("auto-compact", SWITCH, "false", "Afterwards, discard the history of all keys in the cluster"),
         Flag("auto-defrag", SWITCH, "false", "Afterwards, defragment the database of each endpoint"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from importlib import import_module
 
-from twistedetcd.cli.commands import Command, Tool
+from twistedetcd.cli.commands import Command, CommandLineTool
 from twistedetcd.cli.completion import standard_commands
 from twistedetcd.cli.ctl.globals import GLOBAL_FLAGS
 
@@ -52,7 +52,7 @@ def _load_commands(word: str) -> Sequence[Command]:
     return tuple(import_module(f"twistedetcd.cli.ctl.{MODULE_BY_COMMAND[word]}").COMMANDS)
 
 
-CTL_TOOL = Tool(
+CTL_TOOL = CommandLineTool(
     "Read and write keys and administer a cluster through the etcd v3 API",
     GLOBAL_FLAGS,
     MODULE_BY_COMMAND,

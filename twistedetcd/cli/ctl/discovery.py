@@ -12,7 +12,7 @@ from twistedetcd.errors import ConfigError
 from twistedetcd.sockets.discovery import discover_members, system_resolver
 
 
-async def discover(settings: Mapping[str, Any], reactor: Any, errors: Output) -> Sequence[str]:
+async def discover_srv_endpoints(settings: Mapping[str, Any], reactor: Any, errors: Output) -> Sequence[str]:
     """
     Resolve ``--discovery-srv`` to endpoints, skipping plaintext ones if ``--insecure-discovery`` is false.
 

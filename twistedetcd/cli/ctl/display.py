@@ -58,7 +58,7 @@ class TableData(NamedTuple):
     rows: Sequence[Sequence[str]]
 
 
-class Display:
+class ResponsePrinter:
     """
     A response printer for one output format.
 

@@ -9,7 +9,7 @@ from urllib.request import urlopen
 
 from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import TableData
-from twistedetcd.cli.ctl.fields import format_bool, header
+from twistedetcd.cli.ctl.fields import format_bool, header_field_lines
 from twistedetcd.cli.ctl.invocation import GRPC_PATH_PREFIX, Invocation
 from twistedetcd.cli.errors import EXIT_BAD_CONNECTION, CommandError
 from twistedetcd.cli.flags import INT, SWITCH, Flag
@@ -208,7 +208,7 @@ def _status_table_row(endpoint: str, status: Any) -> tuple[str, ...]:
 
 def _status_field_lines(results: Sequence[tuple[str, Any]], is_hex: bool) -> Iterator[str]:
     for endpoint, status in results:
-        yield from header(status.header, is_hex)
+        yield from header_field_lines(status.header, is_hex)
         yield f'"Version" : {quoted(status.version)}'
         yield f'"StorageVersion" : {quoted(status.storageVersion)}'
         yield f'"DBSize" : {status.dbSize}'
@@ -242,7 +242,7 @@ async def _hashkv_command(ctl: Invocation) -> None:
 
 def _hashkv_field_lines(results: Sequence[tuple[str, Any]], is_hex: bool) -> Iterator[str]:
     for endpoint, response in results:
-        yield from header(response.header, is_hex)
+        yield from header_field_lines(response.header, is_hex)
         yield f'"Endpoint" : {quoted(endpoint)}'
         yield f'"Hash" : {response.hash}'
         yield f'"HashRevision" : {response.hash_revision}'

@@ -32,7 +32,7 @@ def format_bool(value: bool) -> str:
     return "true" if value else "false"
 
 
-def header(response_header: Any, is_hex: bool) -> Iterator[str]:
+def header_field_lines(response_header: Any, is_hex: bool) -> Iterator[str]:
     """Yield the lines for a response header: cluster ID, member ID, revision and Raft term."""
     yield f'"ClusterID" : {_format_member_or_cluster_id(response_header.cluster_id, is_hex)}'
     yield f'"MemberID" : {_format_member_or_cluster_id(response_header.member_id, is_hex)}'
@@ -59,11 +59,11 @@ def _key_value_lines(record: Any, is_hex: bool, prefix: str = "") -> Iterator[st
 
 
 def _header_only_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header(response.header, is_hex)
+    yield from header_field_lines(response.header, is_hex)
 
 
 def _range_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header(response.header, is_hex)
+    yield from header_field_lines(response.header, is_hex)
     for record in response.kvs:
         yield from _key_value_lines(record, is_hex)
     yield f'"More" : {format_bool(response.more)}'
@@ -71,27 +71,27 @@ def _range_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
 
 
 def _put_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header(response.header, is_hex)
+    yield from header_field_lines(response.header, is_hex)
     if response.HasField("prev_kv"):
         yield from _key_value_lines(response.prev_kv, is_hex, "Prev")
 
 
 def _delete_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header(response.header, is_hex)
+    yield from header_field_lines(response.header, is_hex)
     yield f'"Deleted" : {response.deleted}'
     for record in response.prev_kvs:
         yield from _key_value_lines(record, is_hex, "Prev")
 
 
 def _txn_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header(response.header, is_hex)
+    yield from header_field_lines(response.header, is_hex)
     yield f'"Succeeded" : {format_bool(response.succeeded)}'
     for operation in response.responses:
         yield from format_as_fields(getattr(operation, operation.WhichOneof("response")), is_hex) or ()
 
 
 def _watch_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header(response.header, is_hex)
+    yield from header_field_lines(response.header, is_hex)
     for event in response.events:
         yield f'"Type" : {Event.EventType.Name(event.type)}'
         if event.HasField("prev_kv"):
@@ -100,7 +100,7 @@ def _watch_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
 
 
 def _lease_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header(response.header, is_hex)
+    yield from header_field_lines(response.header, is_hex)
     yield f'"ID" : {_format_lease_id(response.ID, is_hex)}'
     yield f'"TTL" : {response.TTL}'
 
@@ -113,13 +113,13 @@ def _time_to_live_lines(response: Any, is_hex: bool) -> Iterator[str]:
 
 
 def _lease_list_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header(response.header, is_hex)
+    yield from header_field_lines(response.header, is_hex)
     for lease in response.leases:
         yield f'"ID" : {_format_lease_id(lease.ID, is_hex)}'
 
 
 def _member_list_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header(response.header, is_hex)
+    yield from header_field_lines(response.header, is_hex)
     for member in response.members:
         yield f'"ID" : {_format_member_or_cluster_id(member.ID, is_hex)}'
         yield f'"Name" : {quoted(member.name)}'
@@ -132,7 +132,7 @@ def _member_list_lines(response: Any, is_hex: bool) -> Iterator[str]:
 
 
 def _alarm_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header(response.header, is_hex)
+    yield from header_field_lines(response.header, is_hex)
     for alarm in response.alarms:
         yield f'"MemberID" : {_format_member_or_cluster_id(alarm.memberID, is_hex)}'
         yield f'"AlarmType" : {rpc.AlarmType.Name(alarm.alarm)}'
@@ -140,7 +140,7 @@ def _alarm_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
 
 
 def _role_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header(response.header, is_hex)
+    yield from header_field_lines(response.header, is_hex)
     for permission in response.perm:
         yield f'"PermType" :  {Permission.Type.Name(permission.permType)}'
         yield f'"Key" : {quoted_bytes(permission.key)}'
@@ -148,7 +148,7 @@ def _role_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
 
 
 def _role_list_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header(response.header, is_hex)
+    yield from header_field_lines(response.header, is_hex)
     yield " ".join(['"Roles" :', *map(quoted, response.roles)])
 
 

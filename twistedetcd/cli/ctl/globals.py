@@ -95,7 +95,7 @@ def read_environment_flags(
     return values
 
 
-def describe_settings(settings: Mapping[str, Any]) -> Iterator[str]:
+def debug_settings_lines(settings: Mapping[str, Any]) -> Iterator[str]:
     """Yield the settings as ``NAME=value`` lines for ``--debug``, omitting secrets."""
     for flag in GLOBAL_FLAGS:
         value = settings[flag.name]

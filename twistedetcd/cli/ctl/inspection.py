@@ -18,7 +18,7 @@ from twistedetcd.cli.ctl.display import text
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import CommandError, bad_arguments_error
 from twistedetcd.cli.flags import SWITCH, TEXT, UINT, Flag
-from twistedetcd.cli.moments import parse_moment
+from twistedetcd.cli.moments import parse_revision_or_time
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.cli.printing import format_size, format_table
 from twistedetcd.client.inspection import (
@@ -60,7 +60,7 @@ def _parse_key_range(invocation: Invocation) -> tuple[bytes, bytes | None]:
 
 
 def _parse_revision_or_time_flag(invocation: Invocation, flag: str) -> Moment:
-    return parse_moment(invocation.flags[flag], flag)
+    return parse_revision_or_time(invocation.flags[flag], flag)
 
 
 def _format_key_or_value(invocation: Invocation, data: bytes) -> str:
@@ -76,7 +76,7 @@ def _pluralize(number: int, noun: str) -> str:
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
-def _print_result(invocation: Invocation, document: Any, lines: Iterable[str]) -> None:
+def _print_json_or_lines(invocation: Invocation, document: Any, lines: Iterable[str]) -> None:
     if invocation.display.output_format == "json":
         lines = [json.dumps(document, default=_to_json_value, separators=(",", ":"))]
     invocation.output.write_lines(lines)
@@ -140,7 +140,7 @@ async def _history_command(invocation: Invocation) -> None:
     )
     document = {"changes": ({"type": kind, **change._asdict()} for kind, change in changes_with_type)}
     lines = _format_columns(invocation, "REVISION TIME TYPE KEY VALUE", rows)
-    _print_result(invocation, document, lines if changes else ["No retained changes."])
+    _print_json_or_lines(invocation, document, lines if changes else ["No retained changes."])
 
 
 async def _diff_command(invocation: Invocation) -> None:
@@ -148,12 +148,12 @@ async def _diff_command(invocation: Invocation) -> None:
     to = _parse_revision_or_time_flag(invocation, "to") if invocation.flags["to"] else None
     diff = await (await _connect_client(invocation)).diff(*keys, since=since, to=to)
 
-    def output_lines() -> Iterator[str]:
+    def diff_output_lines() -> Iterator[str]:
         yield from _diff_lines(invocation, diff.differences)
         yield f"From revision {diff.since} to {diff.to}: {_diff_summary(diff.differences)}."
 
     document = {"from": diff.since, "to": diff.to, "differences": _diff_as_json(diff.differences)}
-    _print_result(invocation, document, output_lines())
+    _print_json_or_lines(invocation, document, diff_output_lines())
 
 
 def _confirm_revert_command_line(invocation: Invocation, plan: RevertPlan) -> str:
@@ -210,13 +210,13 @@ async def _revert_command(invocation: Invocation) -> None:
     document = {"applied": invocation.flags["yes"], "to": plan.to, "command": command}
     if not invocation.flags["yes"]:
         document |= vars(plan) | {"writes": _diff_as_json(plan.writes), "transactions": plan.transactions}
-        _print_result(invocation, document, _revert_plan_lines(invocation, plan))
+        _print_json_or_lines(invocation, document, _revert_plan_lines(invocation, plan))
         return
     if plan.writes:
         invocation.print_notice(f"{_atomicity_note(plan)} If interrupted, resume with:\n  {command}")
     reported_at = client.clock.seconds()
 
-    def progress(handled: int) -> None:
+    def report_revert_progress(handled: int) -> None:
         nonlocal reported_at
         if client.clock.seconds() - reported_at >= 1:
             reported_at = client.clock.seconds()
@@ -224,14 +224,14 @@ async def _revert_command(invocation: Invocation) -> None:
                 f"{handled} of {len(plan.writes)} keys ({handled / len(plan.writes):.0%})"
             )
 
-    result = await client.revert(plan, progress)
+    result = await client.revert(plan, report_revert_progress)
     reverted, transactions = (
         _pluralize(result.reverted, "key"),
         _pluralize(result.transactions, "transaction"),
     )
     lines = [*_skipped_key_lines(invocation, result.conflicts, result.expired)]
     lines.append(f"Reverted {reverted} to revision {plan.to} in {transactions}.")
-    _print_result(invocation, document | vars(result), lines)
+    _print_json_or_lines(invocation, document | vars(result), lines)
     if result.conflicts:
         conflicts = _pluralize(len(result.conflicts), "conflicting key")
         raise CommandError(f"{conflicts} not reverted; to overwrite, repeat without --unchanged-since")
@@ -255,7 +255,7 @@ async def _du_command(invocation: Invocation) -> None:
     rows = (
         (row.keys, format_size(row.live_bytes), format_size(row.history_bytes), name) for row, name in named
     )
-    _print_result(invocation, usage, _format_columns(invocation, "KEYS LIVE HISTORY PREFIX", rows))
+    _print_json_or_lines(invocation, usage, _format_columns(invocation, "KEYS LIVE HISTORY PREFIX", rows))
 
 
 async def _top_command(invocation: Invocation) -> None:
@@ -282,7 +282,7 @@ async def _top_command(invocation: Invocation) -> None:
             invocation, "ADDRESS PORT USER MEMBER REQ/S IN/S OUT/S WATCHES REQUESTS BYTES", rows
         )
         if not invocation.output.is_terminal or invocation.display.output_format == "json":
-            _print_result(invocation, sample, lines)
+            _print_json_or_lines(invocation, sample, lines)
             return
         invocation.output.clear_screen()
         invocation.output.write_lines(lines[: shutil.get_terminal_size().lines - 1])

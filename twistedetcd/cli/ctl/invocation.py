@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
-from twistedetcd.cli.ctl.display import OUTPUT_FORMATS, Display, Output
+from twistedetcd.cli.ctl.display import OUTPUT_FORMATS, Output, ResponsePrinter
 from twistedetcd.cli.ctl.globals import (
     GLOBAL_FLAGS,
-    describe_settings,
+    debug_settings_lines,
     format_json_log_line,
     read_environment_flags,
 )
@@ -29,14 +29,14 @@ from twistedetcd.interfaces import IChannel
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
-TIMEOUT_MESSAGE = "context deadline exceeded"
+DEADLINE_EXCEEDED_MESSAGE = "context deadline exceeded"
 GRPC_PATH_PREFIX = "/etcdserverpb."
 REQUEST_BYTES_MAX = 2 * 1024 * 1024
 """The default request size limit, overridden by ``--max-request-bytes``."""
 
 
-class Runtime(Protocol):
-    """A command's access to the operating system: `twistedetcd.cli.ctl.process.Process`, or a test double."""
+class CommandRuntime(Protocol):
+    """A command's access to the OS: `twistedetcd.cli.ctl.process.ProcessRuntime`, or a test double."""
 
     @property
     def reactor(self) -> Any:
@@ -105,7 +105,7 @@ class Invocation:
     command_line_flags: Mapping[str, Any]
     program: str
     environ: Mapping[str, str]
-    runtime: Runtime
+    runtime: CommandRuntime
     output: Output
     error_output: Output
     _channel: IChannel | None = None
@@ -138,13 +138,13 @@ class Invocation:
         if settings["write-out"] not in OUTPUT_FORMATS:
             raise CommandError("unsupported output format", EXIT_BAD_FEATURE)
         if settings["debug"]:
-            self.error_output.write_lines(describe_settings(settings))
+            self.error_output.write_lines(debug_settings_lines(settings))
         return settings
 
     @cached_property
-    def display(self) -> Display:
+    def display(self) -> ResponsePrinter:
         """The response printer for the selected output format."""
-        return Display(self.global_settings["write-out"], self.global_settings["hex"], self.output)
+        return ResponsePrinter(self.global_settings["write-out"], self.global_settings["hex"], self.output)
 
     def log(self, line: str) -> None:
         """Write a log line to the error stream."""
@@ -155,9 +155,11 @@ class Invocation:
     async def endpoints(self) -> Sequence[str]:
         """Return the endpoints found by ``--discovery-srv``, falling back to ``--endpoints``."""
         if self.global_settings["discovery-srv"]:
-            from twistedetcd.cli.ctl.discovery import discover
+            from twistedetcd.cli.ctl.discovery import discover_srv_endpoints
 
-            discovered = await discover(self.global_settings, self.runtime.reactor, self.error_output)
+            discovered = await discover_srv_endpoints(
+                self.global_settings, self.runtime.reactor, self.error_output
+            )
             if discovered:
                 return discovered
         return [endpoint.strip() for endpoint in self.global_settings["endpoints"]]
@@ -252,9 +254,9 @@ class Invocation:
         """Return ``etcdctl``'s message for an RPC error; log the cause if that is a generic timeout."""
         if error.code is Code.DEADLINE_EXCEEDED or isinstance(error, UnsentError):
             self.log(format_json_log_line("warn", "request to the cluster failed", str(error), "error"))
-            return TIMEOUT_MESSAGE
+            return DEADLINE_EXCEEDED_MESSAGE
         return error.message
 
 
 def _raise_timeout(result: object, seconds: float) -> None:
-    raise EtcdError.told(Code.DEADLINE_EXCEEDED, TIMEOUT_MESSAGE)
+    raise EtcdError.told(Code.DEADLINE_EXCEEDED, DEADLINE_EXCEEDED_MESSAGE)

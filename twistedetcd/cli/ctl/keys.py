@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from twistedetcd.cli.commands import Command
-from twistedetcd.cli.ctl.display import Display
+from twistedetcd.cli.ctl.display import ResponsePrinter
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import EXIT_BAD_FEATURE, CommandError, bad_arguments_error
 from twistedetcd.cli.flags import INT, SWITCH, TEXT, Flag
@@ -163,7 +163,7 @@ async def _put_command(ctl: Invocation) -> None:
     ctl.display.show_response(response, put_response_lines(response, ctl.display))
 
 
-def put_response_lines(response: Any, display: Display) -> Iterator[str]:
+def put_response_lines(response: Any, display: ResponsePrinter) -> Iterator[str]:
     """Yield the ``simple`` output for a put response."""
     yield "OK"
     if response.HasField("prev_kv"):
@@ -201,7 +201,7 @@ async def _delete_command(ctl: Invocation) -> None:
     ctl.display.show_response(response, delete_response_lines(response, ctl.display))
 
 
-def delete_response_lines(response: Any, display: Display) -> Iterator[str]:
+def delete_response_lines(response: Any, display: ResponsePrinter) -> Iterator[str]:
     """Yield the ``simple`` output for a delete response."""
     yield str(response.deleted)
     yield from display.key_value_lines(response.prev_kvs)

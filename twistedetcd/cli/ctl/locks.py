@@ -13,7 +13,7 @@ from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import CommandError, bad_arguments_error
 from twistedetcd.cli.flags import INT, SWITCH, Flag
 from twistedetcd.client.client import EtcdClient
-from twistedetcd.client.queue import wait_for_turn
+from twistedetcd.client.queue import enqueue_and_wait_until_first
 from twistedetcd.client.txn import prefix, range_of
 from twistedetcd.errors import SessionExpiredError
 from twistedetcd.pb.rpc_pb2 import RangeRequest, RangeResponse
@@ -40,7 +40,9 @@ async def _hold_lock_or_leadership(
     client = EtcdClient(await ctl.channel(), ctl.runtime.reactor)
     interrupted = ctl.runtime.when_interrupted()
     async with await client.lease(ttl_seconds) as lease:
-        waiting = Deferred.fromCoroutine(wait_for_turn(client, os.fsencode(name), os.fsencode(value), lease))
+        waiting = Deferred.fromCoroutine(
+            enqueue_and_wait_until_first(client, os.fsencode(name), os.fsencode(value), lease)
+        )
         interrupted.addCallback(lambda _: waiting.cancel())
         try:
             ownership = await lease.during(waiting)

@@ -9,11 +9,11 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import BinaryIO
 
-from twistedetcd.cli.commands import PROGRAM, find_command
+from twistedetcd.cli.commands import PROGRAM_PLACEHOLDER, find_command
 from twistedetcd.cli.ctl.commands import CTL_TOOL
 from twistedetcd.cli.ctl.display import Output
-from twistedetcd.cli.ctl.invocation import Invocation, Runtime
-from twistedetcd.cli.ctl.process import Process
+from twistedetcd.cli.ctl.invocation import CommandRuntime, Invocation
+from twistedetcd.cli.ctl.process import ProcessRuntime
 from twistedetcd.cli.errors import EXIT_ERROR, CommandError
 from twistedetcd.cli.flags import CommandLineError, parse_flags
 from twistedetcd.cli.usage import format_usage
@@ -31,7 +31,7 @@ def main() -> None:
     program = os.path.basename(sys.argv[0])
     output, errors = Output(_open_standard_stream(1)), Output(_open_standard_stream(2))
     try:
-        status = run(sys.argv[1:], program, os.environ, output, errors, Process())
+        status = run(sys.argv[1:], program, os.environ, output, errors, ProcessRuntime())
     except BrokenPipeError:
         # The reader closed the pipe, as `| head` does: die from SIGPIPE like other Unix programs.
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
@@ -59,7 +59,7 @@ def run(
     environ: Mapping[str, str],
     output: Output,
     errors: Output,
-    runtime: Runtime,
+    runtime: CommandRuntime,
 ) -> int:
     """
     Parse and execute a command line.
@@ -78,7 +78,7 @@ def run(
     try:
         found = find_command(CTL_TOOL, line)
     except CommandError as error:
-        return _report_error(str(error).replace(PROGRAM, program), error.status, errors)
+        return _report_error(str(error).replace(PROGRAM_PLACEHOLDER, program), error.status, errors)
     try:
         words, given = parse_flags(found.remaining_arguments, found.flags)
         command = found.command

@@ -9,10 +9,10 @@ from typing import Any
 from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import EXIT_INTERRUPTED, CommandError, bad_arguments_error
-from twistedetcd.cli.progress import UNFINISHED_FRACTION_MAX, progress
+from twistedetcd.cli.progress import INCOMPLETE_PROGRESS_MAX, make_progress_bar
 from twistedetcd.errors import MemberError
 from twistedetcd.files.local import LocalFiles
-from twistedetcd.files.space import require_free_space, reserve_bytes_for
+from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
 from twistedetcd.pb.rpc_pb2 import (
     AlarmRequest,
     AlarmResponse,
@@ -101,7 +101,7 @@ async def _save_snapshot(ctl: Invocation) -> None:
 
 
 def _require_free_space(directory: str, size_bytes: int) -> None:
-    reserve_bytes = reserve_bytes_for(size_bytes)  # a member may share the disk
+    reserve_bytes = free_space_reserve_bytes(size_bytes)  # a member may share the disk
     try:
         require_free_space(LocalFiles(), directory, size_bytes, "save the snapshot", reserve_bytes)
     except MemberError as error:
@@ -112,7 +112,7 @@ async def _download_snapshot(ctl: Invocation, target: Any, directory: str) -> st
     """Download a snapshot into a file, fsync it, and return the member's storage version."""
     version = ""
     size = 0
-    report = progress()
+    report = make_progress_bar()
 
     def write_chunk(chunk: SnapshotResponse) -> None:
         nonlocal version, size
@@ -121,7 +121,7 @@ async def _download_snapshot(ctl: Invocation, target: Any, directory: str) -> st
             _require_free_space(directory, len(chunk.blob) + chunk.remaining_bytes)
         target.write(chunk.blob)
         size += len(chunk.blob)
-        report(min(size / (size + chunk.remaining_bytes or 1), UNFINISHED_FRACTION_MAX))
+        report(min(size / (size + chunk.remaining_bytes or 1), INCOMPLETE_PROGRESS_MAX))
 
     # As in etcdctl, the download has no timeout unless --command-timeout is set explicitly.
     seconds = ctl.global_settings["command-timeout"] if "command-timeout" in ctl.explicit_flags else None

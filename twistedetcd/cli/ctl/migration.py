@@ -14,7 +14,7 @@ from urllib.error import HTTPError
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from twistedetcd.auth.permissions import STABLE_SORT_MAX, has_ambiguous_order
+from twistedetcd.auth.permissions import STABLE_SORT_MAX, may_sort_differently_in_go
 from twistedetcd.auth.store import check_name_length
 from twistedetcd.cli.addresses import normalize_endpoint
 from twistedetcd.cli.commands import Command
@@ -30,13 +30,13 @@ from twistedetcd.pb.inspect_pb2 import TimesRequest
 from twistedetcd.util.go_urls import etcd_can_parse
 
 TWISTEDETCD, ETCD = "twistedetcd", "etcd"
-TESTED_PATCHES = {"3.5": 33, "3.6": 17, "3.7": 4}
+TESTED_PATCH_BY_SERIES = {"3.5": 33, "3.6": 17, "3.7": 4}
 """The supported etcd series, and the patch release of each that mixed clusters were tested with."""
-_OLD_TWISTEDETCD_RELEASE = "0.1.0"
-_OLD_RELEASE_ETCD_VERSION = "3.6.14"  # as its etcd version
-_QUOTA_RATIO_MAX = 0.9
+_INCOMPATIBLE_RELEASE = "0.1.0"
+_INCOMPATIBLE_RELEASE_ETCD_VERSION = "3.6.14"  # as its etcd version
+_QUOTA_USAGE_MAX = 0.9
 """The share of the quota above which a member has no headroom. The leader uses it for promotions too."""
-_GROWTH_FACTOR = 2
+_DB_GROWTH_FACTOR = 2
 """How much larger a store can be in the other implementation, with values of a few kilobytes."""
 _HTTP_ERRORS = (OSError, HTTPException, ValueError, KeyError)
 _HTTP_ENDPOINTS_HINT = "if it has --listen-client-http-urls, pass those as --http-endpoints"
@@ -59,9 +59,9 @@ class MemberReport:
     """Not positive if the quota is unknown or disabled."""
 
     @property
-    def is_old_release(self) -> bool:
+    def runs_incompatible_release(self) -> bool:
         """Whether the member runs a release of twistedetcd that cannot share a cluster with etcd."""
-        return self.implementation == TWISTEDETCD and self.version == _OLD_TWISTEDETCD_RELEASE
+        return self.implementation == TWISTEDETCD and self.version == _INCOMPATIBLE_RELEASE
 
 
 @dataclass
@@ -72,7 +72,7 @@ class ClusterReport:
     cluster_version: str = ""
     downgrade_target: str = ""
     appliers: str = ""
-    leader: int = 0
+    leader_id: int = 0
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
@@ -83,16 +83,16 @@ def _major_minor_version(version: str) -> str:
 
 async def _check_migration(ctl: Invocation) -> None:
     target = ctl.flags["to"]
-    if target != TWISTEDETCD and target not in TESTED_PATCHES:
+    if target != TWISTEDETCD and target not in TESTED_PATCH_BY_SERIES:
         raise CommandError(
-            f"--to must be one of {', '.join([TWISTEDETCD, *TESTED_PATCHES])}", EXIT_BAD_ARGUMENTS
+            f"--to must be one of {', '.join([TWISTEDETCD, *TESTED_PATCH_BY_SERIES])}", EXIT_BAD_ARGUMENTS
         )
     survey = ClusterReport()
     for listed in (await ctl.call("Cluster/MemberList", pb.MemberListRequest(linearizable=True))).members:
         member = MemberReport(listed.ID, listed.name or f"{listed.ID:x}", listed.isLearner)
         member.has_started = bool(listed.clientURLs)
         survey.members.append(member)
-        await _identify_member(ctl, survey, member, listed.clientURLs)
+        await _detect_member_implementation(ctl, survey, member, listed.clientURLs)
         survey.problems += [
             f"member {member.name} has the peer URL {url!r}, which crashes etcd: fix it with member update"
             for url in listed.peerURLs
@@ -104,7 +104,9 @@ async def _check_migration(ctl: Invocation) -> None:
     ctl.output.write_lines([f"Cluster version: {survey.cluster_version or 'unknown'}"])
     await _compare_voter_hashes(ctl, survey)
     # etcd logs these reads, and a member of the old release stops at such an entry.
-    if all(one.implementation and not one.is_old_release for one in survey.members if one.has_started):
+    if all(
+        one.implementation and not one.runs_incompatible_release for one in survey.members if one.has_started
+    ):
         await _check_auth(ctl, survey)
     problems = dict.fromkeys([*survey.problems, *migration_blockers(survey, target)])
     warnings = [
@@ -117,7 +119,7 @@ async def _check_migration(ctl: Invocation) -> None:
     downgrade = _downgrade_instructions(survey, target, ctl.program)
     if downgrade:
         ctl.output.write_lines(
-            [f"FAIL: the cluster must first be downgraded to {_highest_target_version(target)}"]
+            [f"FAIL: the cluster must first be downgraded to {_target_cluster_version_max(target)}"]
         )
     if problems or downgrade:
         step = "resolve the failures above and run this check again." if problems else downgrade
@@ -128,14 +130,14 @@ async def _check_migration(ctl: Invocation) -> None:
     ctl.output.write_lines(["PASS", f"Next step: {next_step_instructions(survey, target, ctl.program)}"])
 
 
-async def _identify_member(
+async def _detect_member_implementation(
     ctl: Invocation, survey: ClusterReport, member: MemberReport, urls: Sequence[str]
 ) -> None:
     """Identify a member over HTTP, which learners serve too, or else over gRPC, trying each URL in turn."""
     problem = "has not started: start it or remove it"
     for url in urls:
         try:
-            _identify_by_http(ctl, survey, member, url)
+            _detect_implementation_by_http(ctl, survey, member, url)
         except _HTTP_ERRORS as error:
             problem = f"cannot be queried at {url}: {error}; {_HTTP_ENDPOINTS_HINT}"
         else:
@@ -145,7 +147,7 @@ async def _identify_member(
         try:
             status = await call_endpoint(ctl, url, "Maintenance/Status", pb.StatusRequest())
             if status.header.member_id == member.id:
-                await _identify_grpc_only_member(ctl, survey, member, url, status)
+                await _detect_implementation_by_grpc(ctl, survey, member, url, status)
                 member.endpoint = url
                 return
         except (EtcdError, CommandError, *_HTTP_ERRORS) as error:
@@ -158,7 +160,9 @@ def _fetch_metrics(ctl: Invocation, url: str) -> dict[str, Any]:
     return {sample.name: sample for family in families for sample in family.samples}
 
 
-def _identify_by_http(ctl: Invocation, survey: ClusterReport, member: MemberReport, url: str) -> None:
+def _detect_implementation_by_http(
+    ctl: Invocation, survey: ClusterReport, member: MemberReport, url: str
+) -> None:
     versions = json.loads(http_get(ctl, url, "/version"))
     samples = _fetch_metrics(ctl, url)
     labels = {name: sample.labels for name, sample in samples.items()}
@@ -177,11 +181,11 @@ def _identify_by_http(ctl: Invocation, survey: ClusterReport, member: MemberRepo
         member.implementation = ETCD
     else:
         info = labels.get("twistedetcd_server_info", {})
-        member.implementation, member.version = TWISTEDETCD, info.get("version", _OLD_TWISTEDETCD_RELEASE)
+        member.implementation, member.version = TWISTEDETCD, info.get("version", _INCOMPATIBLE_RELEASE)
         survey.appliers = survey.appliers or info.get("appliers", "")
 
 
-async def _identify_grpc_only_member(
+async def _detect_implementation_by_grpc(
     ctl: Invocation, survey: ClusterReport, member: MemberReport, url: str, status: Any
 ) -> None:
     """
@@ -197,14 +201,14 @@ async def _identify_grpc_only_member(
             survey.problems.append(f"{endpoint} of --http-endpoints cannot be queried: {error}")
             continue
         if int(number, 16) == member.id:
-            _identify_by_http(ctl, survey, member, endpoint)
+            _detect_implementation_by_http(ctl, survey, member, endpoint)
             return
     if await _has_inspect_service(ctl, url):
         if ctl.flags["to"] != TWISTEDETCD:
             raise ValueError("its applier plugins are reported only over HTTP")
         member.implementation = TWISTEDETCD
-    elif status.version == _OLD_RELEASE_ETCD_VERSION:
-        raise ValueError(f"gRPC does not show whether it runs etcd or twistedetcd {_OLD_TWISTEDETCD_RELEASE}")
+    elif status.version == _INCOMPATIBLE_RELEASE_ETCD_VERSION:
+        raise ValueError(f"gRPC does not show whether it runs etcd or twistedetcd {_INCOMPATIBLE_RELEASE}")
     else:
         member.implementation, member.version = ETCD, status.version
     member.used_bytes, member.quota_bytes = status.dbSizeInUse, status.dbSizeQuota
@@ -242,7 +246,9 @@ def _has_v2_keys(ctl: Invocation, url: str) -> bool:
         return False
 
 
-async def _call_voters(ctl: Invocation, survey: ClusterReport, method: str, request: Any) -> dict[str, Any]:
+async def _call_rpc_on_each_voter(
+    ctl: Invocation, survey: ClusterReport, method: str, request: Any
+) -> dict[str, Any]:
     """Return each reachable voter's response by name. Learners serve neither logins nor hashes."""
     responses = {}
     for member in survey.members:
@@ -255,16 +261,18 @@ async def _call_voters(ctl: Invocation, survey: ClusterReport, method: str, requ
 
 
 async def _compare_voter_hashes(ctl: Invocation, survey: ClusterReport) -> None:
-    statuses = (await _call_voters(ctl, survey, "Maintenance/Status", pb.StatusRequest())).values()
+    statuses = (await _call_rpc_on_each_voter(ctl, survey, "Maintenance/Status", pb.StatusRequest())).values()
     for status in statuses:
-        survey.leader = status.leader or survey.leader
+        survey.leader_id = status.leader or survey.leader_id
         survey.problems += [f"the cluster reports {error.strip()}" for error in status.errors]
         if status.downgradeInfo.enabled:
             survey.downgrade_target = _major_minor_version(status.downgradeInfo.targetVersion)
     revisions = {status.header.revision for status in statuses}
     # An idle cluster may be compacted at its current revision, which etcd hashes afresh only if asked for 0.
     for revision in (0, min(revisions, default=0))[len(revisions) > 1 :]:
-        hashes = await _call_voters(ctl, survey, "Maintenance/HashKV", pb.HashKVRequest(revision=revision))
+        hashes = await _call_rpc_on_each_voter(
+            ctl, survey, "Maintenance/HashKV", pb.HashKVRequest(revision=revision)
+        )
         spans = {(one.compact_revision, revision or one.header.revision) for one in hashes.values()}
         if len(spans) == 1:
             break
@@ -291,7 +299,7 @@ async def _check_auth(ctl: Invocation, survey: ClusterReport) -> None:
             survey.problems.append(f"the name of user or role {name[:20]}... is too long: delete it")
     for name in roles:
         role = await ctl.call("Auth/RoleGet", pb.AuthRoleGetRequest(role=name), error_template=error_template)
-        if has_ambiguous_order(role.perm):
+        if may_sort_differently_in_go(role.perm):
             survey.problems.append(
                 f"role {name} has more than {STABLE_SORT_MAX} permissions, some with the same start key: "
                 "split it"
@@ -301,8 +309,14 @@ async def _check_auth(ctl: Invocation, survey: ClusterReport) -> None:
 def migration_blockers(survey: ClusterReport, target: str) -> Iterator[str]:
     """Yield a message for each problem that prevents a rolling migration to the ``target`` server."""
     for member in survey.members:
-        if member.implementation == ETCD and _major_minor_version(member.version) not in TESTED_PATCHES:
-            yield f"member {member.name} runs etcd {member.version}; supported: {', '.join(TESTED_PATCHES)}"
+        if (
+            member.implementation == ETCD
+            and _major_minor_version(member.version) not in TESTED_PATCH_BY_SERIES
+        ):
+            yield (
+                f"member {member.name} runs etcd {member.version}; "
+                f"supported: {', '.join(TESTED_PATCH_BY_SERIES)}"
+            )
         elif (
             member.implementation == ETCD
             and target == TWISTEDETCD
@@ -312,9 +326,9 @@ def migration_blockers(survey: ClusterReport, target: str) -> Iterator[str]:
                 f"member {member.name} runs etcd {member.version}, whose database may list removed members "
                 f"or miss promotions: upgrade it to {OLDEST_TRUSTED_VERSION} or later, which repairs that"
             )
-        if member.is_old_release:
+        if member.runs_incompatible_release:
             yield f"member {member.name} runs a release that cannot connect to etcd: upgrade it"
-        if 0 < member.quota_bytes * _QUOTA_RATIO_MAX < member.used_bytes:
+        if 0 < member.quota_bytes * _QUOTA_USAGE_MAX < member.used_bytes:
             yield (
                 f"{_describe_quota_usage(member)}, and as a voter can stop all writes with NOSPACE: "
                 "restart it with a "
@@ -335,20 +349,21 @@ def _describe_quota_usage(member: MemberReport) -> str:
 
 def _quota_growth_warnings(survey: ClusterReport, target: str) -> Iterator[str]:
     for member in _unmigrated_members(survey, target):
-        if 0 < member.quota_bytes * _QUOTA_RATIO_MAX < member.used_bytes * _GROWTH_FACTOR:
+        if 0 < member.quota_bytes * _QUOTA_USAGE_MAX < member.used_bytes * _DB_GROWTH_FACTOR:
             yield (
                 f"{_describe_quota_usage(member)}, and its replacement can need twice the space: give that "
-                f"--quota-backend-bytes={ceil(member.used_bytes * _GROWTH_FACTOR / _QUOTA_RATIO_MAX)} or more"
+                "--quota-backend-bytes="
+                f"{ceil(member.used_bytes * _DB_GROWTH_FACTOR / _QUOTA_USAGE_MAX)} or more"
             )
 
 
 def _untested_version_warnings(survey: ClusterReport) -> Iterator[str]:
     for member in survey.members:
         series, _, patch = member.version.partition("-")[0].rpartition(".")
-        if member.implementation == ETCD and int(patch) < TESTED_PATCHES.get(series, 0):
+        if member.implementation == ETCD and int(patch) < TESTED_PATCH_BY_SERIES.get(series, 0):
             yield (
                 f"member {member.name} runs etcd {member.version}, which may apply some requests "
-                f"differently: upgrade it to {series}.{TESTED_PATCHES[series]} or later"
+                f"differently: upgrade it to {series}.{TESTED_PATCH_BY_SERIES[series]} or later"
             )
 
 
@@ -361,7 +376,7 @@ def _target_implementation(target: str) -> str:
     return TWISTEDETCD if target == TWISTEDETCD else ETCD
 
 
-def _highest_target_version(target: str) -> str:
+def _target_cluster_version_max(target: str) -> str:
     return "3.6" if target == TWISTEDETCD else target
 
 
@@ -371,7 +386,7 @@ def _format_instructions(program: str, text: str, *commands: str) -> str:
 
 def _downgrade_instructions(survey: ClusterReport, target: str, program: str) -> str:
     """Return instructions for the downgrade that must precede the migration; empty if none is needed."""
-    highest = _highest_target_version(target)
+    highest = _target_cluster_version_max(target)
     stored = [member.storage_version for member in survey.members if survey.downgrade_target]
     if not _unmigrated_members(survey, target) or max([survey.cluster_version, *stored]) <= highest:
         return ""
@@ -397,7 +412,7 @@ def next_step_instructions(survey: ClusterReport, target: str, program: str) -> 
     if not remaining:
         return f"none; every member runs {_target_implementation(target)}."
     # The leader goes last, so that the migration needs only one election.
-    old = min(remaining, key=lambda member: member.id == survey.leader)
+    old = min(remaining, key=lambda member: member.id == survey.leader_id)
     new = TWISTEDETCD if target == TWISTEDETCD else f"etcd {target}"
     if len(survey.members) % 2 == 0 and len(remaining) < len(survey.members):
         return step(f"remove {old.name} if its replacement has been promoted:", f"member remove {old.id:x}")

@@ -18,10 +18,10 @@ if TYPE_CHECKING:
 
 KILLED_EXIT_STATUS = 255
 """The exit status that ``etcdctl`` reports for a subprocess killed by a signal."""
-T = TypeVar("T")
+ResultT = TypeVar("ResultT")
 
 
-class Process:
+class ProcessRuntime:
     """A command's access to the real reactor, network, signals and stdin. Lazy imports keep startup fast."""
 
     _is_debug_log_started = False
@@ -56,12 +56,12 @@ class Process:
 
         deferred: Deferred[None] = Deferred()
 
-        def fire_once() -> None:
+        def fire_interrupted_once() -> None:
             if not deferred.called:
                 deferred.callback(None)
 
         for number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(number, lambda number, frame: self.reactor.callFromThread(fire_once))
+            signal.signal(number, lambda number, frame: self.reactor.callFromThread(fire_interrupted_once))
         return deferred
 
     def read_stdin_line(self) -> Deferred[str]:
@@ -83,15 +83,15 @@ class Process:
 
         return self._run_in_daemon_thread(run)
 
-    def _run_in_daemon_thread(self, work: Callable[[], T]) -> Deferred[T]:
+    def _run_in_daemon_thread(self, work: Callable[[], ResultT]) -> Deferred[ResultT]:
         """Run blocking work in a daemon thread; the reactor's thread pool would delay process exit."""
         from twisted.internet.defer import Deferred
         from twisted.python.failure import Failure
 
-        deferred: Deferred[T] = Deferred()
+        deferred: Deferred[ResultT] = Deferred()
 
         def run_and_fire_deferred() -> None:
-            result: T | Failure
+            result: ResultT | Failure
             try:
                 result = work()
             except CommandError:
@@ -108,12 +108,12 @@ class Process:
 
         results: list[Failure | None] = []
 
-        def record_result(result: Failure | None) -> None:
+        def record_result_and_stop_reactor(result: Failure | None) -> None:
             results.append(result)
             if self.reactor.running:
                 self.reactor.stop()
 
-        Deferred.fromCoroutine(coroutine).addBoth(record_result)
+        Deferred.fromCoroutine(coroutine).addBoth(record_result_and_stop_reactor)
         if not results:
             # Signals terminate the process, unless the command calls `when_interrupted` to clean up first.
             self.reactor.run(installSignalHandlers=False)

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from twistedetcd.cli.commands import Command, expand_abbreviation
-from twistedetcd.cli.ctl.display import Display, text
+from twistedetcd.cli.ctl.display import ResponsePrinter, text
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.ctl.keys import (
     DELETE_FLAGS,
@@ -158,7 +158,7 @@ async def _txn_command(ctl: Invocation) -> None:
     ctl.display.show_response(response, _txn_response_lines(response, ctl.display))
 
 
-def _txn_response_lines(response: Any, display: Display) -> Iterator[str]:
+def _txn_response_lines(response: Any, display: ResponsePrinter) -> Iterator[str]:
     yield "SUCCESS" if response.succeeded else "FAILURE"
     for operation_response in response.responses:
         yield ""

@@ -43,7 +43,7 @@ _WATCH_FLAGS = (
 )
 
 
-class _Watch(NamedTuple):
+class _WatchWithCommand(NamedTuple):
     """A watch request, and an optional program to run for each event."""
 
     request: WatchCreateRequest
@@ -108,11 +108,11 @@ class _WatchStream:
 
     def __init__(self, ctl: Invocation) -> None:
         self._invocation = ctl
-        self._watches: dict[int, _Watch] = {}
-        self._open_call: IOpenCall | None = None
+        self._watches: dict[int, _WatchWithCommand] = {}
+        self._watch_rpc: IOpenCall | None = None
         self._watch_id_counter = count(1)
 
-    def add_watch(self, watch: _Watch) -> None:
+    def add_watch(self, watch: _WatchWithCommand) -> None:
         """Start another watch on the stream."""
         watch_id = watch.request.watch_id = next(self._watch_id_counter)
         self._watches[watch_id] = watch
@@ -123,8 +123,8 @@ class _WatchStream:
         self._send_request(progress_request=WatchProgressRequest())
 
     def _send_request(self, **request: Any) -> None:
-        if self._open_call is not None:
-            self._open_call.send(WatchRequest(**request), lasts=True)
+        if self._watch_rpc is not None:
+            self._watch_rpc.send(WatchRequest(**request), lasts=True)
 
     async def run(self, run_forever: bool = False) -> None:
         """
@@ -138,7 +138,7 @@ class _WatchStream:
         channel = ctl.runtime.connect(ctl.global_settings, await ctl.endpoints(), requires_leader=True)
         while self._watches or run_forever:
             responses: DeferredQueue[Any] = DeferredQueue()
-            self._open_call = call = channel.open(WATCH_RPC_PATH, responses.put)
+            self._watch_rpc = call = channel.open(WATCH_RPC_PATH, responses.put)
             call.ended.addBoth(responses.put)  # None, or a failure, which `get` raises
             for watch in self._watches.values():
                 self._send_request(create_request=watch.request)
@@ -158,7 +158,7 @@ class _WatchStream:
                         f"watch was canceled ({error.message})" for _ in self._watches
                     )
                     self._watches.clear()
-            self._open_call = None
+            self._watch_rpc = None
             if self._watches or run_forever:
                 await ctl.pause(RECONNECT_DELAY_SECONDS)
 
@@ -235,7 +235,7 @@ async def _watch_command(ctl: Invocation) -> None:
         await reading
         return
     words, command = split_range_and_command(ctl.argv, ctl.positionals, ctl.environ)
-    stream.add_watch(_Watch(build_watch_request(words, ctl.flags), command))
+    stream.add_watch(_WatchWithCommand(build_watch_request(words, ctl.flags), command))
     await stream.run()
     raise CommandError("watch is canceled by the server", EXIT_INTERRUPTED)
 
@@ -266,7 +266,7 @@ async def _run_interactive_commands(ctl: Invocation, stream: _WatchStream) -> No
             flags["progress-notify"] = ctl.flags["progress-notify"]
             keys, command = split_range_and_command(words[1:], positional, ctl.environ)
             try:
-                stream.add_watch(_Watch(build_watch_request(keys, flags), command))
+                stream.add_watch(_WatchWithCommand(build_watch_request(keys, flags), command))
             except CommandError as error:
                 report_invalid_command(f" {line} ({error})")
     raise CommandError("error reading watch request line: EOF", EXIT_INVALID_INPUT)

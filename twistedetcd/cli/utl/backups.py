@@ -16,13 +16,13 @@ from twistedetcd.backup.catalog import SnapshotFile, Timeline, find_timelines
 from twistedetcd.backup.replay import Replay, RestorePoint, candidate_snapshots
 from twistedetcd.backup.targets import create_private_file, open_target
 from twistedetcd.cli.errors import bad_arguments_error
-from twistedetcd.cli.moments import parse_moment
+from twistedetcd.cli.moments import parse_revision_or_time
 from twistedetcd.cli.progress import ProgressCallback
 from twistedetcd.cli.utl.convert import write_bbolt_file
-from twistedetcd.cli.utl.members import stage_member
+from twistedetcd.cli.utl.members import stage_member_data_dir
 from twistedetcd.cli.utl.restore import RestoreOptions, initial_membership, restore_into_staging
 from twistedetcd.cli.utl.status import compute_kv_hash
-from twistedetcd.cli.utl.stores import OpenStore, require_exists
+from twistedetcd.cli.utl.stores import OpenedDatabase, require_path_exists
 from twistedetcd.errors import BackupError, MemberError
 from twistedetcd.files.local import LocalFiles, errors_with_path
 from twistedetcd.files.space import require_free_space
@@ -52,7 +52,7 @@ def parse_restore_point(text: str) -> RestorePoint:
     """Parse ``--to``, the point in a backup's history to restore."""
     if not text:
         return RestorePoint()
-    moment, now = parse_moment(text, "to"), datetime.now(UTC)
+    moment, now = parse_revision_or_time(text, "to"), datetime.now(UTC)
     if isinstance(moment, int):
         return RestorePoint(revision=moment)
     time = now - moment if isinstance(moment, timedelta) else moment
@@ -61,7 +61,7 @@ def parse_restore_point(text: str) -> RestorePoint:
     return RestorePoint(time_ms=(time - _EPOCH) // _MILLISECOND)
 
 
-class Backups:
+class BackupArchive:
     """
     The backups at a location.  Methods raise `MemberError` or `OSError` on failure.
 
@@ -123,13 +123,13 @@ class Backups:
             for start, following in zip_longest(timeline.snapshots, timeline.snapshots[1:]):
                 limit = following.last if following else timeline.last
                 try:
-                    report(self._verify_snapshot_span(timeline, start, limit, replayed))
+                    report(self._verify_replay_from_snapshot(timeline, start, limit, replayed))
                 except BackupError as error:
                     problems.append(str(error))
         if problems:
             raise BackupError("\n".join(problems))
 
-    def _verify_snapshot_span(
+    def _verify_replay_from_snapshot(
         self, timeline: Timeline, start: SnapshotFile, limit: int, replayed: dict[int, tuple[int, int]]
     ) -> str:
         reach = timeline.last_reachable_index(start.last)
@@ -154,7 +154,7 @@ class Backups:
         """Restore the backup up to the point ``goal`` into a data directory for a member of a new cluster."""
         initial_membership(options)  # Bad flags are reported before the download.
         timeline, candidates = self._plan_restore(goal)
-        with stage_member(options.data_dir, options.wal_dir) as member:
+        with stage_member_data_dir(options.data_dir, options.wal_dir) as member:
             path = os.path.join(member.directory, "snapshot.db")
             start = self._download_snapshot(timeline, candidates, path, not options.skip_hash_check)
             replay = Replay(timeline, start, goal, _load_applier_plugins)
@@ -167,13 +167,13 @@ class Backups:
                 lambda backend: self._replay_log_segments(replay, backend),
             )
             os.remove(path)
-        self._report_restored(replay, options.data_dir)
+        self._print_restored_revision(replay, options.data_dir)
 
     def export_snapshot(self, goal: RestorePoint, output: str, check: bool) -> None:
         """Restore the backup up to the point ``goal`` into a new snapshot file."""
         timeline, candidates = self._plan_restore(goal)
         parent = os.path.dirname(os.path.abspath(output))
-        require_exists(parent)
+        require_path_exists(parent)
         if os.path.lexists(output):
             raise BackupError(f"{output} exists; remove it or choose another --output")
         with self._temporary_backend(timeline, candidates, parent, check) as (start, backend, path):
@@ -184,7 +184,7 @@ class Backups:
                 write_bbolt_file(view, path, self._report_progress)
             os.rename(path, output)
         LocalFiles().sync_directory(parent)
-        self._report_restored(replay, output)
+        self._print_restored_revision(replay, output)
 
     def _plan_restore(self, goal: RestorePoint) -> tuple[Timeline, list[SnapshotFile]]:
         if len(self._timelines) > 1:
@@ -242,7 +242,7 @@ class Backups:
         replay.run(backend, self._report_progress)
         self._report_progress(1)
 
-    def _report_restored(self, replay: Replay, path: str) -> None:
+    def _print_restored_revision(self, replay: Replay, path: str) -> None:
         self._print_notice(
             f"restored revision {replay.revision} as of {_format_timestamp(replay.time_ms)} to {path}"
         )
@@ -261,7 +261,7 @@ def _compute_store_hashes(backend: IBackend) -> tuple[int, int]:
     """Return the HashKV of a store, and a hash of its leases, users, roles and alarms."""
     with closing(backend.read()) as view:
         others = checksum((LEASE, AUTH_USERS, AUTH_ROLES, ALARM), lambda name: view.range(name, b"", None))
-    return compute_kv_hash(OpenStore(backend, [], 0), 0).hash, others.crc
+    return compute_kv_hash(OpenedDatabase(backend, [], 0), 0).hash, others.crc
 
 
 def _no_snapshot_message(timeline: Timeline) -> str:

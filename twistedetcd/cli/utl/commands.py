@@ -10,14 +10,14 @@ from dataclasses import replace
 from select import select
 from typing import Any, NamedTuple
 
-from twistedetcd.cli.commands import Command, Tool
+from twistedetcd.cli.commands import Command, CommandLineTool
 from twistedetcd.cli.completion import standard_commands
 from twistedetcd.cli.errors import bad_arguments_error
 from twistedetcd.cli.flags import TEXT, Flag, ValueType
 from twistedetcd.cli.printing import format_table
-from twistedetcd.cli.progress import progress
+from twistedetcd.cli.progress import make_progress_bar
 from twistedetcd.cli.utl import logs
-from twistedetcd.cli.utl.backups import Backups, RestorableRange, parse_restore_point
+from twistedetcd.cli.utl.backups import BackupArchive, RestorableRange, parse_restore_point
 from twistedetcd.cli.utl.convert import (
     OLDEST_STORAGE_VERSION,
     convert_backend,
@@ -27,17 +27,17 @@ from twistedetcd.cli.utl.convert import (
     set_storage_version,
 )
 from twistedetcd.cli.utl.live_import import SourceEndpoint, import_live
-from twistedetcd.cli.utl.printing import format_hash, format_status
+from twistedetcd.cli.utl.printing import format_kv_hash, format_snapshot_status
 from twistedetcd.cli.utl.recover import recover_from_quorum_loss
-from twistedetcd.cli.utl.restore import RestoreOptions, check_digest, has_digest, restore
-from twistedetcd.cli.utl.status import compute_kv_hash, compute_status
+from twistedetcd.cli.utl.restore import RestoreOptions, has_sha256_trailer, restore, verify_sha256_trailer
+from twistedetcd.cli.utl.status import compute_database_status, compute_kv_hash
 from twistedetcd.cli.utl.stores import open_store
 from twistedetcd.cli.utl.to_etcd import convert_to_etcd
 from twistedetcd.config.flagtable import SIGNED_INT
 from twistedetcd.config.kinds import BOOL, UINT
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.startup.etcd_data import check_headroom
+from twistedetcd.startup.etcd_data import check_quota_headroom
 from twistedetcd.startup.store_detection import ETCD_STORE_NAME
 
 
@@ -63,7 +63,7 @@ class ParsedCommandLine(NamedTuple):
         """Refuse a database that is too large for the given quota, or warn if only the default is known."""
         quota_bytes = self.flags[_QUOTA_FLAG.name]
         try:
-            check_headroom(size_bytes, quota_bytes)
+            check_quota_headroom(size_bytes, quota_bytes)
         except MemberError as error:
             if quota_bytes:
                 raise
@@ -73,11 +73,11 @@ class ParsedCommandLine(NamedTuple):
 def _snapshot_status_command(arguments: ParsedCommandLine) -> str:
     path = arguments.single_argument()
     with open_store(path) as store:
-        text = format_status(compute_status(store), arguments.flags["write-out"])
+        text = format_snapshot_status(compute_database_status(store), arguments.flags["write-out"])
     # A member's own database never has a digest.
-    if os.path.isfile(path) and (has_digest(path) or not DataDirectory.is_database_path(path)):
+    if os.path.isfile(path) and (has_sha256_trailer(path) or not DataDirectory.is_database_path(path)):
         try:
-            check_digest(path)
+            verify_sha256_trailer(path)
         except MemberError as error:
             arguments.print_notice(f"Warning: snapshot restore will refuse this file: {error}")
     return text
@@ -86,7 +86,7 @@ def _snapshot_status_command(arguments: ParsedCommandLine) -> str:
 def _snapshot_restore_command(arguments: ParsedCommandLine) -> None:
     path, flags = arguments.single_argument(), arguments.flags
     options = _parse_restore_options(flags)
-    cluster = restore(path, options, progress())
+    cluster = restore(path, options, make_progress_bar())
     for member in cluster.members:
         urls = ",".join(member.peer_urls)
         arguments.print_notice(f"added member {member.id:x} [{urls}] to cluster {cluster.cluster_id:x}")
@@ -109,9 +109,9 @@ def _parse_restore_options(flags: Mapping[str, Any]) -> RestoreOptions:
     )
 
 
-def _open_backups(arguments: ParsedCommandLine) -> Backups:
-    return Backups(
-        arguments.single_argument(), arguments.flags["timeline"], arguments.print_notice, progress()
+def _open_backups(arguments: ParsedCommandLine) -> BackupArchive:
+    return BackupArchive(
+        arguments.single_argument(), arguments.flags["timeline"], arguments.print_notice, make_progress_bar()
     )
 
 
@@ -145,7 +145,7 @@ def _backup_restore_command(arguments: ParsedCommandLine) -> None:
 
 def _hashkv_command(arguments: ParsedCommandLine) -> str:
     with open_store(arguments.single_argument()) as store:
-        return format_hash(compute_kv_hash(store, arguments.flags["rev"]), arguments.flags["write-out"])
+        return format_kv_hash(compute_kv_hash(store, arguments.flags["rev"]), arguments.flags["write-out"])
 
 
 def _defrag_command(arguments: ParsedCommandLine) -> None:
@@ -179,7 +179,9 @@ def _convert_command(arguments: ParsedCommandLine) -> None:
     flags = arguments.flags
     data_dir, target = flags["data-dir"], flags["to"]
     if target == ETCD_STORE_NAME:
-        series = convert_to_etcd(data_dir, flags["wal-dir"], flags["from"], progress(), arguments.check_quota)
+        series = convert_to_etcd(
+            data_dir, flags["wal-dir"], flags["from"], make_progress_bar(), arguments.check_quota
+        )
         target = f"{ETCD_STORE_NAME} {series}".strip()
     else:
         convert_backend(data_dir, flags["from"], target, arguments.check_quota)
@@ -192,7 +194,7 @@ def _import_command(arguments: ParsedCommandLine) -> str:
         source, data_dir = arguments.single_argument(), _parse_restore_options(flags).data_dir
         wal_dirs = flags["from-wal-dir"], flags["wal-dir"]
         for warning in import_member(
-            source, data_dir, flags["backend"], progress(), *wal_dirs, arguments.check_quota
+            source, data_dir, flags["backend"], make_progress_bar(), *wal_dirs, arguments.check_quota
         ):
             arguments.print_notice(f"Warning: {warning}")
         arguments.print_notice(f"imported {source} to {data_dir}")
@@ -215,7 +217,7 @@ def _import_command(arguments: ParsedCommandLine) -> str:
         options,
         lambda: flags["yes"] or _enter_was_pressed(),
         arguments.print_notice,
-        progress(),
+        make_progress_bar(),
         arguments.check_quota,
     )
     return (
@@ -233,7 +235,7 @@ def _enter_was_pressed() -> bool:
 
 def _export_command(arguments: ParsedCommandLine) -> None:
     data_dir = arguments.flags["data-dir"]
-    applied = export_snapshot(data_dir, arguments.single_argument(), progress())
+    applied = export_snapshot(data_dir, arguments.single_argument(), make_progress_bar())
     if warning := logs.unapplied_changes_warning(data_dir, applied):
         arguments.print_notice(warning)
 
@@ -245,7 +247,7 @@ def _recover_command(arguments: ParsedCommandLine) -> str:
 
 
 def _wal_verify_command(arguments: ParsedCommandLine) -> str:
-    return "\n".join(logs.verify_and_summarize(arguments.single_argument()))
+    return "\n".join(logs.verify_and_summarize_wal(arguments.single_argument()))
 
 
 def _wal_dump_command(arguments: ParsedCommandLine) -> str:
@@ -424,7 +426,7 @@ COMMANDS = (
         example="wal dump m1.etcd --from-index=100",
     ),
 )
-UTL_TOOL: Tool = Tool(
+UTL_TOOL: CommandLineTool = CommandLineTool(
     "Inspect, restore and convert snapshots and the data of stopped members",
     (
         Flag(

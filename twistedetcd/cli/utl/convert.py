@@ -9,8 +9,13 @@ from contextlib import closing, nullcontext
 from hashlib import sha256
 
 from twistedetcd.cli.progress import ProgressCallback
-from twistedetcd.cli.utl.members import stage_member
-from twistedetcd.cli.utl.stores import open_store, require_exists, require_native_store, snap_directory
+from twistedetcd.cli.utl.members import stage_member_data_dir
+from twistedetcd.cli.utl.stores import (
+    open_store,
+    require_path_exists,
+    require_twistedetcd_store,
+    snap_directory,
+)
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import LocalFiles, errors_with_path
@@ -20,7 +25,7 @@ from twistedetcd.interfaces import IReadTransaction
 from twistedetcd.schema import META, STORAGE_FORMAT, STORAGE_VERSION
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.snap.bbolt.writing import prepare_db_snapshot
-from twistedetcd.snap.stores import required_by_etcd
+from twistedetcd.snap.stores import extra_records_for_etcd
 from twistedetcd.startup.backend_selection import active_store, open_backend
 from twistedetcd.startup.etcd_data import (
     OUTDATED_PEERS_MESSAGE,
@@ -37,7 +42,7 @@ OLDEST_STORAGE_VERSION, NEWEST_STORAGE_VERSION = "3.5", "3.6"
 """The storage versions that `set_storage_version` supports."""
 _READ_CHUNK_BYTES = 1 << 20
 
-SizeCheck = Callable[[int], None]
+StoreSizeCheck = Callable[[int], None]
 """Called with the size of a converted database before it is put in place; raises `MemberError` to cancel."""
 
 
@@ -47,11 +52,11 @@ def accept_any_size(size_bytes: int) -> None:
 
 def defragment(data_dir: str) -> None:
     """Rewrite a stopped member's database without its free pages."""
-    directory, location = require_native_store(data_dir, "defragment it with etcdutl")
+    directory, location = require_twistedetcd_store(data_dir, "defragment it with etcdutl")
     _replace_backend(location.name, location.name, directory.path)
 
 
-def convert_backend(data_dir: str, old: str, new: str, check_size: SizeCheck = accept_any_size) -> None:
+def convert_backend(data_dir: str, old: str, new: str, check_size: StoreSizeCheck = accept_any_size) -> None:
     """
     Convert a member's database to another backend.
 
@@ -79,7 +84,7 @@ def locate_current_store(data_dir: str, expected: str, advice: str) -> tuple[Sto
 
     Raise `MemberError` if Go etcd wrote the database, or if ``expected`` names a different backend.
     """
-    directory, location = require_native_store(data_dir, advice)
+    directory, location = require_twistedetcd_store(data_dir, advice)
     if expected and expected != location.name:
         raise MemberError(
             f"the database in {directory.path} uses the backend {location.name}, not {expected}; "
@@ -88,23 +93,25 @@ def locate_current_store(data_dir: str, expected: str, advice: str) -> tuple[Sto
     return directory, location
 
 
-class _SizeCheckedReplacement(ReplacementStore):
+class _SizeCheckedReplacementStore(ReplacementStore):
     """A replacement whose size is checked before it is put in place."""
 
-    def __init__(self, spec: str, directory: str, check_size: SizeCheck) -> None:
+    def __init__(self, spec: str, directory: str, check_size: StoreSizeCheck) -> None:
         super().__init__(spec, directory)
-        self._check_size = check_size
+        self._check_store_size = check_size
 
     def make_active(self) -> None:
         assert self._new_backend is not None, "the replacement was not opened"
-        self._check_size(self._new_backend.size_in_use_bytes())
+        self._check_store_size(self._new_backend.size_in_use_bytes())
         super().make_active()
 
 
-def _replace_backend(old: str, new: str, directory: str, check_size: SizeCheck = accept_any_size) -> None:
+def _replace_backend(
+    old: str, new: str, directory: str, check_size: StoreSizeCheck = accept_any_size
+) -> None:
     backend = open_backend(old, directory)
     try:
-        replacement = _SizeCheckedReplacement(new, directory, check_size)
+        replacement = _SizeCheckedReplacementStore(new, directory, check_size)
         trial = replacement.open()
         try:
             check_backend_durable(trial, new)
@@ -135,7 +142,7 @@ def set_storage_version(data_dir: str, target: str, force: bool) -> bool:
         raise MemberError(
             f"cannot create migration plan: version {json.dumps(target + '.0')} is not supported"
         )
-    directory, location = require_native_store(data_dir, "migrate it with etcdutl")
+    directory, location = require_twistedetcd_store(data_dir, "migrate it with etcdutl")
     with closing(open_backend(location.name, directory.path)) as backend:
         has_version_key = tuple(map(int, target.split("."))) >= (3, 6)
         mark = STORAGE_FORMAT if target == NEWEST_STORAGE_VERSION else f"{target}.0".encode()
@@ -154,7 +161,7 @@ def import_member(
     progress: ProgressCallback,
     source_wal_dir: str = "",
     wal_dir: str = "",
-    check_size: SizeCheck = accept_any_size,
+    check_size: StoreSizeCheck = accept_any_size,
 ) -> list[str]:
     """
     Create a data directory from that of a stopped etcd, preserving its IDs, database and WAL.
@@ -176,14 +183,14 @@ def import_member(
         OSError: Disk I/O failed.
     """
     etcd = DataDirectory(source, source_wal_dir)
-    require_exists(etcd.store.database)
-    require_exists(etcd.wal)
+    require_path_exists(etcd.store.database)
+    require_path_exists(etcd.wal)
     if active_store(etcd.store) is not None:
         raise MemberError(f"{source} is already a twistedetcd data directory; there is nothing to import")
     with etcd.locking_out_etcd():
         data = read_etcd_data(etcd.store.path, etcd.wal, keep_applied=True)
         log = data.log
-        with stage_member(data_dir, wal_dir) as member:
+        with stage_member_data_dir(data_dir, wal_dir) as member:
             with closing(member.create_backend(spec, data.database, progress)) as backend:
                 backend.write(data.corrections)
                 check_size(backend.size_in_use_bytes())
@@ -193,7 +200,7 @@ def import_member(
     warnings = []
     if data.v2_keys:
         warnings.append(f"{describe_v2_keys(data.v2_keys)}; they remain only in {source}")
-    if data.has_old_peers:
+    if data.may_have_outdated_peers:
         warnings.append(f"{OUTDATED_PEERS_MESSAGE}: import every member, and keep etcd stopped")
     if data.has_stale_members:
         warnings.append(STALE_MEMBERS_MESSAGE)
@@ -218,7 +225,7 @@ def export_snapshot(data_dir: str, target: str, progress: ProgressCallback) -> i
     """
     if os.path.exists(target):
         raise MemberError(f"{target} exists; remove it or choose another output file")
-    require_exists(os.path.dirname(os.path.abspath(target)))
+    require_path_exists(os.path.dirname(os.path.abspath(target)))
     directory = snap_directory(data_dir)
     temporary = f"{target}.part"
     is_etcd = active_store(directory) is None
@@ -243,7 +250,7 @@ def write_bbolt_file(
     view: IReadTransaction, path: str, progress: ProgressCallback, with_digest: bool = True
 ) -> None:
     """Write a store as a bbolt file and fsync it.  A backup ends with a digest; etcd's ``db`` does not."""
-    image = run_to_completion(prepare_db_snapshot(view, required_by_etcd(view)))
+    image = run_to_completion(prepare_db_snapshot(view, extra_records_for_etcd(view)))
     directory = os.path.dirname(os.path.abspath(path))
     require_free_space(LocalFiles(), directory, image.size_bytes, "write the database")
     digest = sha256()

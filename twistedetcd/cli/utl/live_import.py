@@ -23,8 +23,8 @@ from twisted.internet.threads import blockingCallFromThread
 from twisted.python.failure import Failure
 
 from twistedetcd.cli.progress import ProgressCallback
-from twistedetcd.cli.utl.convert import SizeCheck, accept_any_size
-from twistedetcd.cli.utl.members import stage_member
+from twistedetcd.cli.utl.convert import StoreSizeCheck, accept_any_size
+from twistedetcd.cli.utl.members import stage_member_data_dir
 from twistedetcd.cli.utl.restore import RestoreOptions, initial_membership, restore_into_staging
 from twistedetcd.client.connection import Call, Connection
 from twistedetcd.client.dialing import Dialer, EndpointAddress
@@ -252,7 +252,7 @@ class ChangeStream:
         if changed.mod_revision != self.revision:
             self.revision, self._sub_revision = changed.mod_revision, 0
         if event.type == Event.DELETE:
-            key = revisions.record_key(self.revision, self._sub_revision) + revisions.TOMBSTONE
+            key = revisions.record_key(self.revision, self._sub_revision) + revisions.TOMBSTONE_MARK
             records[key] = KeyValue(key=changed.key).SerializeToString()
         else:
             records[revisions.record_key(self.revision, self._sub_revision)] = changed.SerializeToString()
@@ -273,7 +273,7 @@ def import_live(
     should_cut_over: Callable[[], bool],
     report: Callable[[str], None],
     progress: ProgressCallback,
-    check_size: SizeCheck = accept_any_size,
+    check_size: StoreSizeCheck = accept_any_size,
 ) -> LiveImportResult:
     """
     Create a data directory with the contents of a running etcd, which rejects writes from the cutover on.
@@ -310,7 +310,7 @@ class _LiveImport:
         source: SourceCluster,
         should_cut_over: Callable[[], bool],
         report: Callable[[str], None],
-        check_size: SizeCheck,
+        check_size: StoreSizeCheck,
     ) -> None:
         self._source_cluster = source
         self._auth_revision = source.auth_revision()
@@ -318,13 +318,13 @@ class _LiveImport:
         self._change_stream = ChangeStream(source, source.status().header.revision + 1)
         self._should_cut_over = should_cut_over
         self._print_notice = report
-        self._check_size = check_size
+        self._check_store_size = check_size
         self._cutover_started_at = 0.0
 
     def run(self, options: RestoreOptions, progress: ProgressCallback) -> LiveImportResult:
         """Create the data directory; on failure, make the source writable again."""
         try:
-            with stage_member(options.data_dir, options.wal_dir) as member:
+            with stage_member_data_dir(options.data_dir, options.wal_dir) as member:
                 path = os.path.join(member.directory, "download.db")
                 self._source_cluster.download_snapshot(path, progress)
                 restore_into_staging(
@@ -345,10 +345,10 @@ class _LiveImport:
         """Replay events until the cutover, then copy the leases and the compacted revision."""
         self._print_notice("Snapshot copied; replaying later changes.")
         self._catch_up_with_source(backend, float("inf"))
-        self._check_size(backend.size_in_use_bytes())
+        self._check_store_size(backend.size_in_use_bytes())
         self._print_notice("Caught up with the source; ready for the cutover.")
         while not self._should_cut_over():
-            self._write_changes(backend)
+            self._write_changes_to_backend(backend)
         self._cutover_started_at = time.monotonic()
         self._source_cluster.set_corrupt_alarm(AlarmRequest.ACTIVATE)
         self._catch_up_with_source(backend, self._cutover_started_at + RPC_TIMEOUT_SECONDS)
@@ -362,7 +362,7 @@ class _LiveImport:
             batch[META] = {SCHEDULED_COMPACT: revisions.record_key(compacted, 0)}
         backend.write(batch)
 
-    def _write_changes(self, backend: IBackend) -> None:
+    def _write_changes_to_backend(self, backend: IBackend) -> None:
         if records := self._change_stream.next_records():
             backend.write({KEY: records})
 
@@ -370,6 +370,6 @@ class _LiveImport:
         """Replay events up to the source's current revision.  Every revision has at least one event."""
         revision = self._source_cluster.status().header.revision
         while self._change_stream.revision < revision:
-            self._write_changes(backend)
+            self._write_changes_to_backend(backend)
             if time.monotonic() > deadline:
                 raise MemberError(f"timed out waiting for the source's changes up to revision {revision}")

@@ -9,7 +9,7 @@ from google.protobuf.message import DecodeError
 
 from twistedetcd.apply.request import decode
 from twistedetcd.apply.txn import requests_in
-from twistedetcd.cli.utl.stores import require_exists
+from twistedetcd.cli.utl.stores import require_path_exists
 from twistedetcd.errors import WALCorruptError, WALError, WALSnapshotError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import ReadOnlyFiles
@@ -27,7 +27,7 @@ def find_wal_directory(path: str) -> str:
     return nested_wal if os.path.isdir(nested_wal) else path
 
 
-def verify_and_summarize(directory: str) -> list[str]:
+def verify_and_summarize_wal(directory: str) -> list[str]:
     """
     Verify a whole WAL as the server does at startup, and return the lines of a summary.
 
@@ -62,7 +62,7 @@ def read_wal(directory: str, start: int) -> Recovered:
         WALError: The WAL is corrupt or missing.
         OSError: Disk I/O failed.
     """
-    require_exists(directory)
+    require_path_exists(directory)
     files = ReadOnlyFiles()
     snapshots = sorted(committed_snapshots(files, directory)) or [(0, 0)]
     before = [one for one in snapshots if one[0] < start]

@@ -6,7 +6,7 @@ import os
 import sys
 from collections.abc import Sequence
 
-from twistedetcd.cli.commands import PROGRAM, find_command
+from twistedetcd.cli.commands import PROGRAM_PLACEHOLDER, find_command
 from twistedetcd.cli.errors import EXIT_BAD_FEATURE, EXIT_ERROR, CommandError
 from twistedetcd.cli.flags import CommandLineError, normalize_long_flags, parse_flags
 from twistedetcd.cli.usage import format_usage
@@ -25,7 +25,7 @@ def run(argv: Sequence[str], program: str = "twistedetcdutl") -> int:
     try:
         text = _execute_command(argv, program)
     except CommandError as error:
-        return _report_error(str(error).replace(PROGRAM, program), error.status)
+        return _report_error(str(error).replace(PROGRAM_PLACEHOLDER, program), error.status)
     except EtcdError as error:
         return _report_error(error.message.removeprefix("etcdserver: "))
     except (MemberError, CommandLineError, ValueError) as error:

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.backends.lmdb import is_lmdb
 from twistedetcd.cli.progress import ProgressCallback
-from twistedetcd.cli.utl.status import compute_status
+from twistedetcd.cli.utl.status import compute_database_status
 from twistedetcd.cli.utl.stores import open_store
 from twistedetcd.config import parse
 from twistedetcd.files.data_directory import DataDirectory
@@ -27,7 +27,7 @@ from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.etcd_data import (
     check_auth_names,
     check_backend_durable,
-    check_version,
+    check_database_version,
     copy_bbolt_to_backend,
     open_bbolt_file,
 )
@@ -36,7 +36,7 @@ from twistedetcd.wal.opening import LogOptions
 from twistedetcd.wire import Metadata, encode_metadata
 
 
-class StagedMember:
+class StagedDataDirectory:
     """A member that is being written to a staging directory."""
 
     def __init__(self, staged: DataDirectory) -> None:
@@ -50,11 +50,11 @@ class StagedMember:
         if not is_lmdb(path):
             check_auth_names(path)
             with open_bbolt_file(path) as image:
-                check_version(image.pairs, path)
+                check_database_version(image.pairs, path)
                 return copy_bbolt_to_backend(image, spec, self.snap_directory, progress)
         with open_store(path) as store, closing(store.backend.read()) as view:
-            compute_status(store)  # decodes every record
-            check_version(lambda bucket: view.range(bucket, b"", None), path)
+            compute_database_status(store)  # decodes every record
+            check_database_version(lambda bucket: view.range(bucket, b"", None), path)
             require_free_space(
                 self._files, self.snap_directory, store.backend.size_in_use_bytes(), "copy the database"
             )
@@ -99,7 +99,7 @@ class StagedMember:
 
 
 @contextmanager
-def open_member(backend: str, flags: Sequence[str]) -> Iterator[MemberDisk]:
+def open_member_data_dir(backend: str, flags: Sequence[str]) -> Iterator[MemberDisk]:
     """Lock and recover a data directory as a server with these flags would, but with synchronous I/O."""
     closers: list[Callable[[], object]] = []
     try:
@@ -116,7 +116,7 @@ def open_member(backend: str, flags: Sequence[str]) -> Iterator[MemberDisk]:
 
 
 @contextmanager
-def stage_member(data_dir: str, wal_dir: str = "") -> Iterator[StagedMember]:
+def stage_member_data_dir(data_dir: str, wal_dir: str = "") -> Iterator[StagedDataDirectory]:
     """
     Stage a data directory, and commit it atomically and durably if the context ends without an error.
 
@@ -125,7 +125,7 @@ def stage_member(data_dir: str, wal_dir: str = "") -> Iterator[StagedMember]:
         OSError: Disk I/O failed.
     """
     with DataDirectory(data_dir, wal_dir).staging_member() as staged:
-        yield StagedMember(staged)
+        yield StagedDataDirectory(staged)
 
 
 def raise_if_failed(done: Deferred[None]) -> None:

@@ -13,7 +13,7 @@ from twistedetcd.mvcc.hash import KeyValueHash
 OUTPUT_FORMATS = ("simple", "fields", "json", "protobuf", "table")
 
 
-def format_status(status: DatabaseStatus, output_format: str) -> str:
+def format_snapshot_status(status: DatabaseStatus, output_format: str) -> str:
     """Format the output of ``snapshot status``."""
     hash_value, revision, keys, size, version = status
     return _format_output(
@@ -25,7 +25,7 @@ def format_status(status: DatabaseStatus, output_format: str) -> str:
     )
 
 
-def format_hash(kv_hash: KeyValueHash, output_format: str) -> str:
+def format_kv_hash(kv_hash: KeyValueHash, output_format: str) -> str:
     """Format the output of ``hashkv``."""
     hash_value, compacted, revision = kv_hash
     return _format_output(

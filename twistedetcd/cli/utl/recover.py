@@ -7,8 +7,8 @@ from contextlib import closing
 from typing import NamedTuple, cast
 
 from twistedetcd.cli.utl.logs import read_wal
-from twistedetcd.cli.utl.members import open_member
-from twistedetcd.cli.utl.stores import require_native_store
+from twistedetcd.cli.utl.members import open_member_data_dir
+from twistedetcd.cli.utl.stores import require_twistedetcd_store
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
@@ -30,14 +30,14 @@ class SurvivingMember(NamedTuple):
     cluster_id: int
 
 
-def inspect_survivor(data_dir: str) -> SurvivingMember:
+def read_surviving_member(data_dir: str) -> SurvivingMember:
     """
     Read a stopped member's log position and cluster membership.
 
     Raises:
         MemberError: The member is running, or its WAL or database is corrupt or missing.
     """
-    directory, location = require_native_store(data_dir)
+    directory, location = require_twistedetcd_store(data_dir)
     with read_backend(directory, location) as backend, closing(backend.read()) as view:
         applied, term, _ = read_consistent_index(view.get)
         cluster = Cluster(cast(IOverlay, view))  # only read
@@ -72,7 +72,7 @@ def recover_from_quorum_loss(data_dirs: Sequence[str], confirmed: bool) -> list[
     Raises:
         MemberError: A data directory cannot be read, or the directories belong to different clusters.
     """
-    survivors = sorted(map(inspect_survivor, data_dirs), reverse=True)
+    survivors = sorted(map(read_surviving_member, data_dirs), reverse=True)
     if len({one.cluster_id for one in survivors}) > 1:
         owners = ", ".join(f"{one.directory} to {one.cluster_id:x}" for one in survivors)
         raise MemberError(
@@ -104,7 +104,7 @@ def recover_from_quorum_loss(data_dirs: Sequence[str], confirmed: bool) -> list[
 
 def _force_new_cluster(survivor: SurvivingMember) -> None:
     """Apply ``--force-new-cluster`` to the data directory without starting a server."""
-    _, location = require_native_store(survivor.directory)
+    _, location = require_twistedetcd_store(survivor.directory)
     flags = [
         f"--name={survivor.member.name}",
         f"--data-dir={survivor.directory}",
@@ -112,5 +112,5 @@ def _force_new_cluster(survivor: SurvivingMember) -> None:
         f"--initial-cluster={','.join(f'{survivor.member.name}={url}' for url in survivor.member.peer_urls)}",
         "--force-new-cluster",
     ]
-    with open_member(location.name, flags):
+    with open_member_data_dir(location.name, flags):
         pass

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from hashlib import sha256
 
 from twistedetcd.cli.progress import ProgressCallback
-from twistedetcd.cli.utl.members import StagedMember, stage_member
-from twistedetcd.cli.utl.stores import DIGEST_BYTES, open_store, require_exists
+from twistedetcd.cli.utl.members import StagedDataDirectory, stage_member_data_dir
+from twistedetcd.cli.utl.stores import DIGEST_BYTES, open_store, require_path_exists
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.config import parse
 from twistedetcd.errors import MemberError
@@ -83,8 +83,8 @@ def restore(
         OSError: Disk I/O failed.
     """
     membership = initial_membership(options)  # Bad flags are reported before any file is touched.
-    require_exists(path)
-    with stage_member(options.data_dir, options.wal_dir) as member:
+    require_path_exists(path)
+    with stage_member_data_dir(options.data_dir, options.wal_dir) as member:
         restore_into_staging(member, path, options, progress, after_copy)
     return membership
 
@@ -97,7 +97,7 @@ def initial_membership(options: RestoreOptions) -> JoinInfo:
 
 
 def restore_into_staging(
-    member: StagedMember,
+    member: StagedDataDirectory,
     path: str,
     options: RestoreOptions,
     progress: ProgressCallback,
@@ -106,7 +106,7 @@ def restore_into_staging(
     """Restore a snapshot into a new member's staging directory. `restore` documents the arguments."""
     membership = initial_membership(options)
     if not options.skip_hash_check:
-        check_digest(path)
+        verify_sha256_trailer(path)
     backend = member.create_backend(options.backend, path, progress)
     try:
         after_copy(backend)
@@ -129,12 +129,12 @@ def restore_into_staging(
     )
 
 
-def has_digest(path: str) -> bool:
+def has_sha256_trailer(path: str) -> bool:
     """Return whether a database file ends with a SHA-256 digest, judging by its size."""
     return os.path.getsize(path) % _SECTOR_BYTES == DIGEST_BYTES
 
 
-def check_digest(path: str) -> None:
+def verify_sha256_trailer(path: str) -> None:
     """
     Check the SHA-256 at the end of a snapshot.
 
@@ -143,7 +143,7 @@ def check_digest(path: str) -> None:
         OSError: Disk I/O failed.
     """
     size = os.path.getsize(path)
-    if not has_digest(path):
+    if not has_sha256_trailer(path):
         with open_store(path):  # raises a more specific error for a corrupt file
             raise MemberError("snapshot missing hash but --skip-hash-check=false")
     digest = sha256()

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from twistedetcd.cli.utl.stores import OpenStore, SnapshotBackend
+from twistedetcd.cli.utl.stores import OpenedDatabase, SnapshotBackend
 from twistedetcd.errors import BackendError
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.hash import KeyValueHash
@@ -15,7 +15,7 @@ from twistedetcd.mvcc.store import Store
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.schema import KEY, META, STORAGE_VERSION
-from twistedetcd.snap.stores import required_by_etcd
+from twistedetcd.snap.stores import extra_records_for_etcd
 from twistedetcd.util.checksum import crc32c
 from twistedetcd.util.work import run_to_completion
 
@@ -36,7 +36,7 @@ class DatabaseStatus(NamedTuple):
     """The storage version; empty before etcd 3.6."""
 
 
-def compute_status(database: OpenStore) -> DatabaseStatus:
+def compute_database_status(database: OpenedDatabase) -> DatabaseStatus:
     """Scan and summarize a database, or raise `BackendError` if it is corrupt."""
     view = database.backend.read()
     crc = revision = 0
@@ -44,7 +44,7 @@ def compute_status(database: OpenStore) -> DatabaseStatus:
     try:
         version = (view.get(META, STORAGE_VERSION) or b"").decode()
         # A store is hashed as its snapshot would be.  The added key is the last of its bucket.
-        added_records = {} if isinstance(database.backend, SnapshotBackend) else required_by_etcd(view)
+        added_records = {} if isinstance(database.backend, SnapshotBackend) else extra_records_for_etcd(view)
         for bucket in database.buckets:
             crc = crc32c(bucket, crc)
             for key, value in chain(view.range(bucket, b"", None), added_records.get(bucket, {}).items()):
@@ -60,7 +60,7 @@ def compute_status(database: OpenStore) -> DatabaseStatus:
     return DatabaseStatus(crc, revision, len(live_keys), database.size_bytes, version)
 
 
-def compute_kv_hash(database: OpenStore, revision: int) -> KeyValueHash:
+def compute_kv_hash(database: OpenedDatabase, revision: int) -> KeyValueHash:
     """
     Hash the key history up to a revision (0 for the latest), as the HashKV RPC does.
 

@@ -25,7 +25,7 @@ DIGEST_BYTES = 32
 """The size of the SHA-256 appended to a snapshot, whose length is otherwise a multiple of 512."""
 
 
-class OpenStore(NamedTuple):
+class OpenedDatabase(NamedTuple):
     """An open database."""
 
     backend: IBackend
@@ -88,7 +88,7 @@ class SnapshotBackend:
         """Do nothing: the snapshot file is closed by its owner."""
 
 
-def require_exists(path: str) -> None:
+def require_path_exists(path: str) -> None:
     """Raise `MemberError`, with ``etcdutl``'s message, if a path does not exist."""
     try:
         os.stat(path)
@@ -100,11 +100,11 @@ def snap_directory(data_dir: str) -> StoreDirectory:
     """Return the directory of a member's database, or raise `MemberError` if there is no database."""
     directory = DataDirectory(data_dir).store
     if active_store(directory) is None:
-        require_exists(directory.database)
+        require_path_exists(directory.database)
     return directory
 
 
-def require_native_store(
+def require_twistedetcd_store(
     data_dir: str, advice: str = "import it first"
 ) -> tuple[StoreDirectory, StoreLocation]:
     """Return a database's directory and backend; raise `MemberError` with ``advice`` if etcd wrote it."""
@@ -115,15 +115,15 @@ def require_native_store(
     return directory, location
 
 
-def _inspect_backend(backend: IBackend, path: str) -> OpenStore:
+def _inspect_backend(backend: IBackend, path: str) -> OpenedDatabase:
     with closing(backend.read()) as view:
         if partially_installed_index(view) is not None:
             raise MemberError(f"{path} holds a partly installed snapshot: start and stop its member first")
-        return OpenStore(backend, sorted({*SNAPSHOT_BUCKETS, *view.buckets()}), backend.size_bytes())
+        return OpenedDatabase(backend, sorted({*SNAPSHOT_BUCKETS, *view.buckets()}), backend.size_bytes())
 
 
 @contextmanager
-def open_store(path: str) -> Iterator[OpenStore]:
+def open_store(path: str) -> Iterator[OpenedDatabase]:
     """
     Open the database at a path for reading.
 
@@ -143,7 +143,7 @@ def open_store(path: str) -> Iterator[OpenStore]:
         with read_backend(directory, location) as backend:
             yield _inspect_backend(backend, path)
         return
-    require_exists(path)
+    require_path_exists(path)
     if is_lmdb(path):
         parent, name = os.path.split(path)
         with closing(LMDBBackend(parent, read_only=True, file_name=name)) as copy:
@@ -151,6 +151,6 @@ def open_store(path: str) -> Iterator[OpenStore]:
         return
     with open_bbolt_file(path) as image:
         try:
-            yield OpenStore(SnapshotBackend(image), image.buckets, image.size_bytes)
+            yield OpenedDatabase(SnapshotBackend(image), image.buckets, image.size_bytes)
         except BackendError as error:
             raise BackendError(f"{path}: {error}") from error

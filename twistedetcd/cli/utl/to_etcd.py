@@ -16,31 +16,40 @@ from contextlib import closing
 from google.protobuf.message import DecodeError
 
 from twistedetcd.apply.chain import ApplierWrapper
-from twistedetcd.apply.etcd_hazards import hazard_of
-from twistedetcd.apply.request import APPLIERS_SET, canonicalize_entry, decode, is_from_etcd
+from twistedetcd.apply.etcd_hazards import etcd_hazard_of_entry
+from twistedetcd.apply.request import APPLIERS_SET, canonicalize_entry, decode, is_encoded_by_go_etcd
 from twistedetcd.backup.replay import ReplayStateMachine
 from twistedetcd.cli.progress import ProgressCallback
-from twistedetcd.cli.utl.convert import SizeCheck, accept_any_size, locate_current_store, write_bbolt_file
-from twistedetcd.cli.utl.members import open_member, raise_if_failed
+from twistedetcd.cli.utl.convert import (
+    StoreSizeCheck,
+    accept_any_size,
+    locate_current_store,
+    write_bbolt_file,
+)
+from twistedetcd.cli.utl.members import open_member_data_dir, raise_if_failed
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.raft.changebytes import decode_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, Snapshot
-from twistedetcd.snap.stores import required_by_etcd
+from twistedetcd.snap.stores import extra_records_for_etcd
 from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.etcd_data import checksum, open_bbolt_file, verify_copy_checksum
 from twistedetcd.startup.store_cleanup import remove_stores
 from twistedetcd.startup.store_replacement import activate_staged_etcd_database
-from twistedetcd.startup.voters import conf_state_of_roster
+from twistedetcd.startup.voters import conf_state_from_membership
 from twistedetcd.util.go_urls import etcd_can_parse
 from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import exists
 
 
 def convert_to_etcd(
-    data_dir: str, wal_dir: str, old: str, progress: ProgressCallback, check_size: SizeCheck = accept_any_size
+    data_dir: str,
+    wal_dir: str,
+    old: str,
+    progress: ProgressCallback,
+    check_size: StoreSizeCheck = accept_any_size,
 ) -> str:
     """
     Replace a member's backend with a bbolt file, keeping its IDs, hard state and WAL.
@@ -64,13 +73,13 @@ def convert_to_etcd(
     if not exists(directory.files, wal_dir):
         raise MemberError(f"{wal_dir} holds no WAL in etcd's format: check --wal-dir")
     temporary = directory.staged_database
-    with open_member(location.name, [f"--data-dir={data_dir}", f"--wal-dir={wal_dir}"]) as disk:
+    with open_member_data_dir(location.name, [f"--data-dir={data_dir}", f"--wal-dir={wal_dir}"]) as disk:
         _check_entries_for_etcd(_apply_committed_entries(disk))
         _check_members_for_etcd(disk.cluster)
         if disk.consistent_index.index:
             _save_raft_snapshot(disk)
         with closing(disk.backend.read()) as view:
-            required = required_by_etcd(view)
+            required = extra_records_for_etcd(view)
         disk.backend.write(required)  # so that the copy can be compared record by record
         try:
             with closing(disk.backend.read()) as view:
@@ -103,7 +112,7 @@ def _apply_committed_entries(disk: MemberDisk) -> list[Entry]:
             ):
                 break
             cluster.apply(change)
-            machine.conf_state = conf_state_of_roster(cluster)
+            machine.conf_state = conf_state_from_membership(cluster)
         machine.apply(entry)
     machine.flush()
     disk.consistent_index.read()
@@ -145,9 +154,11 @@ def _etcd_can_apply(entry: Entry) -> bool:
             if not isinstance(change, ConfChange):
                 return False
             return not change.context or all(map(etcd_can_parse, Member.from_json(change.context).peer_urls))
-        if hazard_of(data) is not None:
+        if etcd_hazard_of_entry(data) is not None:
             return False
-        return is_from_etcd(data) or (decode(data).kind != APPLIERS_SET and canonicalize_entry(data) == data)
+        return is_encoded_by_go_etcd(data) or (
+            decode(data).kind != APPLIERS_SET and canonicalize_entry(data) == data
+        )
     except (DecodeError, ValueError):
         return False
 

@@ -7,8 +7,20 @@ from collections.abc import Callable
 from twisted.internet.defer import Deferred
 
 from twistedetcd.client.admin import AdminClient
-from twistedetcd.client.inspection.history import Change, Diff, Difference, KeyHistory, Moment, inspect
-from twistedetcd.client.inspection.revert import RevertPlan, RevertResult, apply_plan, make_plan
+from twistedetcd.client.inspection.history import (
+    Change,
+    Diff,
+    Difference,
+    KeyHistory,
+    Moment,
+    call_inspect_service,
+)
+from twistedetcd.client.inspection.revert import (
+    RevertPlan,
+    RevertResult,
+    apply_revert_plan,
+    build_revert_plan,
+)
 from twistedetcd.client.txn import as_bytes
 from twistedetcd.pb.inspect_pb2 import TopRequest, TopResponse, UsageRequest, UsageResponse
 
@@ -63,7 +75,7 @@ class InspectionClient(AdminClient):
             CompactedError: The state was compacted.  The message names the oldest available revision.
             UnknownTimeError: The member does not know which revision was current at that time.
         """
-        return Deferred.fromCoroutine(make_plan(KeyHistory(self, key, end), to, unchanged_since))
+        return Deferred.fromCoroutine(build_revert_plan(KeyHistory(self, key, end), to, unchanged_since))
 
     def revert(
         self, plan: RevertPlan, progress: Callable[[int], object] | None = None
@@ -75,7 +87,7 @@ class InspectionClient(AdminClient):
             plan: The writes to make.  More than 128, or more than 1 MB, need several transactions.
             progress: Called in the reactor's thread with the number of planned writes handled so far.
         """
-        return Deferred.fromCoroutine(apply_plan(self, plan, progress))
+        return Deferred.fromCoroutine(apply_revert_plan(self, plan, progress))
 
     def usage(
         self,
@@ -94,8 +106,8 @@ class InspectionClient(AdminClient):
             seconds: The timeout.  The member reads every retained record under the prefix.
         """
         request = UsageRequest(prefix=as_bytes(prefix, "a prefix"), depth=depth, limit=limit)
-        return Deferred.fromCoroutine(inspect(self, "Usage", request, seconds))
+        return Deferred.fromCoroutine(call_inspect_service(self, "Usage", request, seconds))
 
     def top(self) -> Deferred[TopResponse]:
         """Sample all members for a second, and return the load by client address and user.  Needs root."""
-        return Deferred.fromCoroutine(inspect(self, "Top", TopRequest()))
+        return Deferred.fromCoroutine(call_inspect_service(self, "Top", TopRequest()))

@@ -18,11 +18,11 @@ from twistedetcd.pb.kv_pb2 import Event, KeyValue
 from twistedetcd.pb.rpc_pb2 import RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse
 
 RANGE_PATH = "/etcdserverpb.KV/Range"
-PAGE_BYTES = 4 * 1024 * 1024
-PAGE_KEYS_MAX = 25_000
+RANGE_PAGE_BYTES = 4 * 1024 * 1024
+RANGE_PAGE_KEYS_MAX = 25_000
 REVISION_TIMES_PER_CALL = 5000
-POLL_SECONDS = 0.02
-ETCD_POLL_SECONDS = 1.0
+WATCH_POLL_SECONDS = 0.02
+ETCD_PROGRESS_POLL_SECONDS = 1.0
 """
 How long a watch on Go etcd must be silent before a progress notification is requested.
 
@@ -68,7 +68,9 @@ class Diff(NamedTuple):
     differences: list[Difference]
 
 
-async def inspect(client: AdminClient, method: str, request: Any, seconds: float | None = None) -> Any:
+async def call_inspect_service(
+    client: AdminClient, method: str, request: Any, seconds: float | None = None
+) -> Any:
     """Call a method of the Inspect service; raise `UnsupportedError` if the server lacks it."""
     try:
         return await client.call(f"/twistedetcdpb.Inspect/{method}", request, seconds)
@@ -86,11 +88,11 @@ class KeyHistory:
 
     def __init__(self, client: AdminClient, key: str | bytes, end: str | bytes | None) -> None:
         self.client = client
-        self._range = range_of(key, end)
+        self._key_range_fields = range_of(key, end)
 
     async def _current_revision(self, check: int = 0) -> int:
         """Return the current revision; raise `EtcdError` if the revision ``check`` cannot be read."""
-        request = RangeRequest(key=self._range["key"], revision=check, count_only=True)
+        request = RangeRequest(key=self._key_range_fields["key"], revision=check, count_only=True)
         return int((await self.client.call(RANGE_PATH, request)).header.revision)
 
     async def _oldest_revision(self) -> int:
@@ -105,7 +107,7 @@ class KeyHistory:
             probe = (low + high) // 2
         return low
 
-    async def resolve(self, moment: Moment | None) -> int:
+    async def resolve_to_revision(self, moment: Moment | None) -> int:
         """Convert a revision, age or timestamp to a revision; `None` means the current revision."""
         if moment is None:
             return await self._current_revision()
@@ -117,7 +119,7 @@ class KeyHistory:
             return moment
         else:
             raise ValueError(f"expected a positive revision, a timedelta or a datetime, not {moment!r}")
-        response = await inspect(self.client, "Times", request)
+        response = await call_inspect_service(self.client, "Times", request)
         if not response.revision:
             oldest = _datetime_from_ms(response.oldest_time_ms)
             extent = f"begins at {oldest:%Y-%m-%dT%H:%M:%SZ}" if oldest else "is empty"
@@ -128,9 +130,9 @@ class KeyHistory:
             )
         return int(response.revision)
 
-    async def _scan(self, revision: int) -> AsyncIterator[KeyValue]:
+    async def _scan_range_at_revision(self, revision: int) -> AsyncIterator[KeyValue]:
         # Pages grow, because the server counts the rest of the range for each one.
-        request = RangeRequest(**self._range, revision=revision, limit=64)
+        request = RangeRequest(**self._key_range_fields, revision=revision, limit=64)
         while True:
             try:
                 page = await self.client.call(RANGE_PATH, request)
@@ -149,13 +151,16 @@ class KeyHistory:
             if not page.more:
                 return
             request.key = page.kvs[-1].key + b"\0"
-            keys_per_page = request.limit * PAGE_BYTES // page.ByteSize()
-            request.limit = max(1, min(keys_per_page, 16 * request.limit, PAGE_KEYS_MAX))
+            keys_per_page = request.limit * RANGE_PAGE_BYTES // page.ByteSize()
+            request.limit = max(1, min(keys_per_page, 16 * request.limit, RANGE_PAGE_KEYS_MAX))
 
     async def diff(self, since: Moment | None, to: Moment | None) -> Diff:
         """Compare the key range at two revisions or times, by merging two sorted scans."""
-        diff = Diff(await self.resolve(since), await self.resolve(to), [])
-        old_records, new_records = self._scan(diff.since), self._scan(diff.to)
+        diff = Diff(await self.resolve_to_revision(since), await self.resolve_to_revision(to), [])
+        old_records, new_records = (
+            self._scan_range_at_revision(diff.since),
+            self._scan_range_at_revision(diff.to),
+        )
         old, new = await anext(old_records, None), await anext(new_records, None)
         while keys := [record.key for record in (old, new) if record is not None]:
             key, before, after = min(keys), None, None
@@ -170,14 +175,20 @@ class KeyHistory:
     async def changes(self) -> list[Change]:
         """Return the values that survived the last compaction, followed by every later change."""
         try:
-            await inspect(self.client, "Times", TimesRequest())
+            await call_inspect_service(self.client, "Times", TimesRequest())
             has_times = True
         except UnsupportedError:
             has_times = False
         oldest, newest = await self._oldest_revision(), await self._current_revision()
-        events = [Event(kv=record) async for record in self._scan(oldest) if record.mod_revision < oldest]
+        events = [
+            Event(kv=record)
+            async for record in self._scan_range_at_revision(oldest)
+            if record.mod_revision < oldest
+        ]
         events.sort(key=lambda event: event.kv.mod_revision)
-        events += await self._replay(oldest, newest, POLL_SECONDS if has_times else ETCD_POLL_SECONDS)
+        events += await self._replay_watch_events(
+            oldest, newest, WATCH_POLL_SECONDS if has_times else ETCD_PROGRESS_POLL_SECONDS
+        )
         times = (
             await self._revision_times(list({event.kv.mod_revision for event in events})) if has_times else {}
         )
@@ -192,25 +203,25 @@ class KeyHistory:
         times: dict[int, datetime | None] = {}
         for offset in range(0, len(revisions), REVISION_TIMES_PER_CALL):
             batch = revisions[offset : offset + REVISION_TIMES_PER_CALL]
-            response = await inspect(self.client, "Times", TimesRequest(revisions=batch))
+            response = await call_inspect_service(self.client, "Times", TimesRequest(revisions=batch))
             times.update(zip(batch, map(_datetime_from_ms, response.times_ms), strict=True))
         return times
 
-    async def _replay(self, first: int, last: int, poll_seconds: float) -> list[Event]:
+    async def _replay_watch_events(self, first: int, last: int, poll_seconds: float) -> list[Event]:
         """Watch from revision ``first`` until an event or a progress notification reaches ``last``."""
         events: list[Event] = []
         inbox: list[WatchResponse | Failure | None] = []
         call = self.client.channel.open(WATCH, inbox.append)
         call.ended.addBoth(inbox.append)
-        create = WatchCreateRequest(**self._range, start_revision=first, fragment=True)
+        create = WatchCreateRequest(**self._key_range_fields, start_revision=first, fragment=True)
         call.send(WatchRequest(create_request=create), lasts=True)
         reached, quiet_seconds = 0, 0.0
         try:
             while reached < last:
-                await deferLater(self.client.clock, POLL_SECONDS)
-                quiet_seconds = 0.0 if inbox else quiet_seconds + POLL_SECONDS
+                await deferLater(self.client.clock, WATCH_POLL_SECONDS)
+                quiet_seconds = 0.0 if inbox else quiet_seconds + WATCH_POLL_SECONDS
                 while inbox and reached < last:
-                    response = _checked(inbox.pop(0))
+                    response = _require_watch_response(inbox.pop(0))
                     events += (event for event in response.events if event.kv.mod_revision <= last)
                     if response.events and not response.fragment:
                         reached = response.events[-1].kv.mod_revision
@@ -223,7 +234,7 @@ class KeyHistory:
         return events
 
 
-def _checked(received: WatchResponse | Failure | None) -> WatchResponse:
+def _require_watch_response(received: WatchResponse | Failure | None) -> WatchResponse:
     """Return a watch response, or raise the reason why the watch ended."""
     if isinstance(received, Failure):
         received.raiseException()

@@ -37,7 +37,7 @@ class RevertPlan:
     @property
     def transactions(self) -> int:
         """The number of transactions needed if nothing conflicts and the server has the default limits."""
-        return sum(1 for _ in _batches(self.writes))
+        return sum(1 for _ in _split_into_txn_batches(self.writes))
 
 
 @dataclass
@@ -58,7 +58,7 @@ class RevertResult:
     transactions: int = 0
 
 
-async def make_plan(history: KeyHistory, to: Moment, unchanged_since: int) -> RevertPlan:
+async def build_revert_plan(history: KeyHistory, to: Moment, unchanged_since: int) -> RevertPlan:
     """Plan the writes that revert a key range to its state at ``to``, omitting keys that already match."""
     current, target, differences = await history.diff(None, to)
     plan = RevertPlan(target, unchanged_since or current)
@@ -85,20 +85,20 @@ async def make_plan(history: KeyHistory, to: Moment, unchanged_since: int) -> Re
     return plan
 
 
-async def apply_plan(
+async def apply_revert_plan(
     client: AdminClient, plan: RevertPlan, progress: Callable[[int], object] | None
 ) -> RevertResult:
     """Execute the writes of a revert plan, one batch at a time."""
     result, handled = RevertResult(list(plan.conflicts), list(plan.expired)), 0
-    for batch in _batches(plan.writes):
-        await _write(client, batch, result)
+    for batch in _split_into_txn_batches(plan.writes):
+        await _write_revert_batch(client, batch, result)
         handled += len(batch)
         if progress is not None:
             progress(handled)
     return result
 
 
-def _batches(writes: list[Difference]) -> Iterator[list[Difference]]:
+def _split_into_txn_batches(writes: list[Difference]) -> Iterator[list[Difference]]:
     batch: list[Difference] = []
     total = 0
     for write in writes:
@@ -112,7 +112,7 @@ def _batches(writes: list[Difference]) -> Iterator[list[Difference]]:
         yield batch
 
 
-async def _write(client: AdminClient, batch: list[Difference], result: RevertResult) -> None:
+async def _write_revert_batch(client: AdminClient, batch: list[Difference], result: RevertResult) -> None:
     """Write a batch atomically.  If it is rejected, halve it until the keys at fault are isolated."""
     request = TxnRequest()
     for key, before, after in batch:
@@ -137,5 +137,5 @@ async def _write(client: AdminClient, batch: list[Difference], result: RevertRes
     if len(batch) == 1:
         skipped.append(batch[0].key)
     else:
-        await _write(client, batch[: len(batch) // 2], result)
-        await _write(client, batch[len(batch) // 2 :], result)
+        await _write_revert_batch(client, batch[: len(batch) // 2], result)
+        await _write_revert_batch(client, batch[len(batch) // 2 :], result)

@@ -1,8 +1,8 @@
 """
 A framed connection between two members, with a handshake and keepalives.
 
-Both ends exchange a `Hello` before any other frame.  The dialing end then sends a `Kind.PING` every second,
-and either end closes the connection if it receives nothing for a few seconds.
+Both ends exchange a `Hello` before any other frame.  The dialing end then sends a `FrameKind.PING` every
+second, and either end closes the connection if it receives nothing for a few seconds.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ from zope.interface import implementer
 
 from twistedetcd.peers.limits import HANDSHAKE_TIMEOUT_SECONDS, PeerConnectionLimits
 from twistedetcd.peers.limits import READ_TIMEOUT_SECONDS as READ_TIMEOUT_SECONDS
-from twistedetcd.peers.native.frames import PROTOCOL_VERSION, FrameError, FrameParser, Hello, Kind, frame
+from twistedetcd.peers.native.frames import PROTOCOL_VERSION, FrameError, FrameKind, FrameParser, Hello, frame
 from twistedetcd.peers.outbox import Outbox
 from twistedetcd.protocols.tcp import disable_nagle
-from twistedetcd.protocols.tls.verification import refusal
+from twistedetcd.protocols.tls.verification import describe_tls_failure
 from twistedetcd.protocols.writing import can_write_now, write_now
 
 INVALID_FRAME_CODE, TRUNCATED_FRAME_CODE = "frames", "broken"
-"""`Refused` reason codes for an invalid frame, and for a connection closed in the middle of a frame."""
+"""`CloseReason` reason codes for an invalid frame, and for a connection closed in the middle of a frame."""
 PEER_SPEAKS_HTTP_CODE = "http"
-"""The `Refused` reason code for a peer that replies to the handshake with HTTP, as etcd does."""
+"""The `CloseReason` reason code for a peer that replies to the handshake with HTTP, as etcd does."""
 PING_INTERVAL_SECONDS = 1.0
 SOCKET_READ_BYTES = 1 << 17
 """Bytes read from the socket per reactor iteration; more than a busy leader appends in one iteration."""
@@ -38,7 +38,7 @@ SOCKET_READ_BYTES = 1 << 17
 _PING_TIMESTAMP_STRUCT = struct.Struct(">d")
 
 
-class Refused(Exception):  # noqa: N818  (also describes a normal close)
+class CloseReason(Exception):  # noqa: N818  (also describes a normal close)
     """
     The reason a peer connection was rejected or closed.
 
@@ -64,15 +64,15 @@ class ConnectionOwner(Protocol):
             The `Hello` to reply with on an inbound connection; ``None`` on an outbound one.
 
         Raises:
-            Refused: This member refuses the connection.
+            CloseReason: This member refuses the connection.
         """
 
     def opened(self, connection: PeerConnection) -> None:
         """Handle completion of the handshake; frames may now be sent."""
 
-    def taken(self, connection: PeerConnection, kind: Kind, body: bytes) -> None:
+    def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
         """
-        Handle a received frame.  The connection has already replied to a `Kind.PING`.
+        Handle a received frame.  The connection has already replied to a `FrameKind.PING`.
 
         Raises:
             FrameError: The frame is invalid, which closes the connection.
@@ -82,15 +82,15 @@ class ConnectionOwner(Protocol):
         """Record that ``received_bytes`` bytes were read and their complete frames handled."""
         return
 
-    def round_trip(self, connection: PeerConnection, seconds: float) -> None:
+    def on_round_trip_measured(self, connection: PeerConnection, seconds: float) -> None:
         """Record a ping's round-trip time; called on the dialing end."""
         return
 
-    def ready(self, connection: PeerConnection) -> None:
+    def on_send_queue_drained(self, connection: PeerConnection) -> None:
         """Resume sending: the connection's send queue has drained."""
         return
 
-    def lost(self, connection: PeerConnection, why: Refused | Failure) -> None:
+    def lost(self, connection: PeerConnection, why: CloseReason | Failure) -> None:
         """Handle the loss of the connection."""
 
 
@@ -127,7 +127,7 @@ class PeerConnection(TwistedProtocol):
         self._local_hello = local_hello
         self._frame_parser = FrameParser()
         self._is_blocked = self._is_closing = self._can_write_directly = self._is_writing = False
-        self._close_reason: Refused | None = None
+        self._close_reason: CloseReason | None = None
         self._send_queue = Outbox()
         self._last_activity_at = 0.0
         self._is_lost = False
@@ -139,7 +139,7 @@ class PeerConnection(TwistedProtocol):
         return self.remote_hello is not None and not self._is_closing
 
     @property
-    def is_member(self) -> bool:
+    def is_from_member(self) -> bool:
         """Whether the remote end has completed the peer handshake, which exempts it from eviction."""
         return self.open
 
@@ -167,14 +167,14 @@ class PeerConnection(TwistedProtocol):
         self.transport.registerProducer(self, True)
         if self._local_hello is not None:
             # The newline makes an HTTP server reply at once instead of waiting for the rest of a line.
-            self._write_to_transport(frame(Kind.HELLO, self._local_hello.encode(), b"\n"))
+            self._write_to_transport(frame(FrameKind.HELLO, self._local_hello.encode(), b"\n"))
 
     def dataReceived(self, data: bytes) -> None:
         if self._is_closing:
             return
         if self.remote_hello is None and not self._frame_parser.has_partial_frame and data.startswith(b"H"):
             self.disconnect(
-                Refused(
+                CloseReason(
                     PEER_SPEAKS_HTTP_CODE, "peer replied with HTTP; etcd peers need --peer-transport=auto"
                 )
             )
@@ -186,16 +186,16 @@ class PeerConnection(TwistedProtocol):
                     return
                 if self.remote_hello is None:
                     self._handle_handshake(kind, body)
-                elif kind is Kind.PING:
-                    self.send([frame(Kind.PONG, body)])
+                elif kind is FrameKind.PING:
+                    self.send([frame(FrameKind.PONG, body)])
                     self.owner.taken(self, kind, body)
-                elif kind is Kind.PONG:
+                elif kind is FrameKind.PONG:
                     self._handle_pong(body)
                 else:
                     self.owner.taken(self, kind, body)
         except FrameError as error:
             was_open = self.open  # valid frames before the invalid one must still be reported
-            self.disconnect(Refused(INVALID_FRAME_CODE, str(error)))
+            self.disconnect(CloseReason(INVALID_FRAME_CODE, str(error)))
         else:
             was_open = self.open
         if was_open:
@@ -217,38 +217,38 @@ class PeerConnection(TwistedProtocol):
         for waiter in self._close_waiters:
             waiter.callback(None)
 
-    def _tls_failure_reason(self, reason: Failure) -> Refused | None:
+    def _tls_failure_reason(self, reason: Failure) -> CloseReason | None:
         if reason.check(TLSError) and self.remote_hello is None:
-            return Refused("tls", refusal(reason))
+            return CloseReason("tls", describe_tls_failure(reason))
         return None
 
-    def _truncated_frame_reason(self, reason: Failure) -> Refused | None:
+    def _truncated_frame_reason(self, reason: Failure) -> CloseReason | None:
         if self.remote_hello is None or not self._frame_parser.has_partial_frame:
             return None
-        return Refused(
+        return CloseReason(
             TRUNCATED_FRAME_CODE, f"connection closed in the middle of a frame: {reason.getErrorMessage()}"
         )
 
     # Handshake.
 
-    def _handle_handshake(self, kind: Kind, body: bytes) -> None:
+    def _handle_handshake(self, kind: FrameKind, body: bytes) -> None:
         try:
             if self._local_hello is None:
-                if kind is not Kind.HELLO:
+                if kind is not FrameKind.HELLO:
                     raise FrameError(f"expected a HELLO frame, got {kind.name}")
                 reply = self.owner.greet(self, self._parse_hello(body))
                 assert reply is not None, "the accepting end must reply with a Hello"
-                self._write_to_transport(frame(Kind.WELCOME, reply.encode()))
-            elif kind is Kind.REFUSED:
+                self._write_to_transport(frame(FrameKind.WELCOME, reply.encode()))
+            elif kind is FrameKind.REFUSED:
                 code, _, text = body.decode(errors="replace").partition(" ")
-                raise Refused(code, text)
-            elif kind is not Kind.WELCOME:
+                raise CloseReason(code, text)
+            elif kind is not FrameKind.WELCOME:
                 raise FrameError(f"expected a WELCOME frame, got {kind.name}")
             else:
                 self.owner.greet(self, self._parse_hello(body))
-        except Refused as refused:
+        except CloseReason as refused:
             if self._local_hello is None:
-                self._write_to_transport(frame(Kind.REFUSED, f"{refused.code} {refused.text}".encode()))
+                self._write_to_transport(frame(FrameKind.REFUSED, f"{refused.code} {refused.text}".encode()))
             self.disconnect(refused, flush=True)
             return
         self._frame_parser.bytes_max = self._limits.frame_bytes_max
@@ -260,7 +260,7 @@ class PeerConnection(TwistedProtocol):
         self.remote_hello = hello = Hello.decode(body)
         if hello.protocol != PROTOCOL_VERSION:
             self.remote_hello = None
-            raise Refused(
+            raise CloseReason(
                 "protocol",
                 f"peer protocol version mismatch: expected {PROTOCOL_VERSION}, got {hello.protocol}",
             )
@@ -268,7 +268,7 @@ class PeerConnection(TwistedProtocol):
 
     def _handshake_timed_out(self) -> None:
         self.disconnect(
-            Refused("greeting", f"peer handshake timed out after {HANDSHAKE_TIMEOUT_SECONDS:g} s")
+            CloseReason("greeting", f"peer handshake timed out after {HANDSHAKE_TIMEOUT_SECONDS:g} s")
         )
         self.transport.abortConnection()  # even if a refusal is still waiting to be flushed
 
@@ -278,16 +278,20 @@ class PeerConnection(TwistedProtocol):
             self.transport.abortConnection()  # the graceful close has had time to flush
             return
         if now - self._last_activity_at > self._limits.silence_seconds:
-            self.disconnect(Refused("silence", f"no data received for {self._limits.silence_seconds:g} s"))
+            self.disconnect(
+                CloseReason("silence", f"no data received for {self._limits.silence_seconds:g} s")
+            )
             return
         self._timeout_timer = self._clock.callLater(PING_INTERVAL_SECONDS, self._check_keepalive)
         if self._local_hello is not None:
-            self.send([frame(Kind.PING, _PING_TIMESTAMP_STRUCT.pack(now))])
+            self.send([frame(FrameKind.PING, _PING_TIMESTAMP_STRUCT.pack(now))])
 
     def _handle_pong(self, body: bytes) -> None:
         if len(body) != _PING_TIMESTAMP_STRUCT.size:
             raise FrameError("PONG frame has an invalid length")
-        self.owner.round_trip(self, max(0.0, self._clock.seconds() - _PING_TIMESTAMP_STRUCT.unpack(body)[0]))
+        self.owner.on_round_trip_measured(
+            self, max(0.0, self._clock.seconds() - _PING_TIMESTAMP_STRUCT.unpack(body)[0])
+        )
 
     # Sending.
 
@@ -321,7 +325,7 @@ class PeerConnection(TwistedProtocol):
         while self._send_queue and not self._is_blocked:
             self._write_to_transport(self._send_queue.take())
         if not self._is_blocked and self.open:
-            self.owner.ready(self)
+            self.owner.on_send_queue_drained(self)
 
     def stopProducing(self) -> None:
         """Do nothing: the transport is closing, and `connectionLost` cleans up."""
@@ -333,7 +337,7 @@ class PeerConnection(TwistedProtocol):
         self._close_waiters.append(Deferred())
         return self._close_waiters[-1]
 
-    def disconnect(self, reason: Refused, flush: bool = False) -> None:
+    def disconnect(self, reason: CloseReason, flush: bool = False) -> None:
         """
         Close the connection.
 

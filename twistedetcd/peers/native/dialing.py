@@ -16,8 +16,8 @@ from twistedetcd.peers.limits import (
     RECONNECT_DELAY_SECONDS_MAX,
     PeerConnectionLimits,
 )
-from twistedetcd.peers.native.connection import ConnectionOwner, PeerConnection, Refused
-from twistedetcd.peers.native.frames import Hello, Kind
+from twistedetcd.peers.native.connection import CloseReason, ConnectionOwner, PeerConnection
+from twistedetcd.peers.native.frames import FrameKind, Hello
 from twistedetcd.peers.outbox import Outbox
 
 
@@ -25,22 +25,22 @@ class ReconnectingConnectionOwner(Protocol):
     """The callbacks that a reconnecting peer connection (`ReconnectingConnection`) invokes."""
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> Hello | None:
-        """Validate the peer's handshake message; raise `Refused` to reject the connection."""
+        """Validate the peer's handshake message; raise `CloseReason` to reject the connection."""
 
-    def taken(self, connection: PeerConnection, kind: Kind, body: bytes) -> None:
+    def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
         """Handle a received frame."""
 
     def heard(self, connection: PeerConnection, received_bytes: int) -> None:
         """Record that bytes arrived from the peer."""
 
-    def round_trip(self, connection: PeerConnection, seconds: float) -> None:
+    def on_round_trip_measured(self, connection: PeerConnection, seconds: float) -> None:
         """Record a measured round-trip time."""
 
     def connected(self, line: ReconnectingConnection) -> None:
         """Handle an outbound connection that has completed its handshake."""
 
     def disconnected(
-        self, line: ReconnectingConnection, why: Refused | Failure, was_open: bool, dropped: bool
+        self, line: ReconnectingConnection, why: CloseReason | Failure, was_open: bool, dropped: bool
     ) -> None:
         """
         Handle a lost connection or a failed connection attempt.
@@ -130,7 +130,7 @@ class ReconnectingConnection(ConnectionOwner):
             self._pending_dial.cancel()
         if self._connection is None:
             return succeed(None)
-        self._connection.disconnect(Refused("stopped", "connection is no longer needed"))
+        self._connection.disconnect(CloseReason("stopped", "connection is no longer needed"))
         return self._connection.when_lost()
 
     def send(self, frames: Sequence[bytes]) -> bool:
@@ -147,10 +147,10 @@ class ReconnectingConnection(ConnectionOwner):
         assert isinstance(connection, PeerConnection), "the factory builds a PeerConnection"
         self._connection = connection
         if self._is_stopped:
-            connection.disconnect(Refused("stopped", "connection is no longer needed"))
+            connection.disconnect(CloseReason("stopped", "connection is no longer needed"))
         elif connection.is_closing:
             self._handle_connection_loss(
-                Refused("lost", "peer closed the connection immediately")
+                CloseReason("lost", "peer closed the connection immediately")
             )  # before `_on_connected` was called
 
     def _on_connect_failure(self, failure: Failure) -> None:
@@ -158,7 +158,7 @@ class ReconnectingConnection(ConnectionOwner):
         if not self._is_stopped:
             self._handle_connection_loss(failure)
 
-    def _handle_connection_loss(self, reason: Refused | Failure) -> None:
+    def _handle_connection_loss(self, reason: CloseReason | Failure) -> None:
         had_handshake = self._connection is not None and self._connection.remote_hello is not None
         was_open, self._was_established = self._was_established, False
         self._connection = None
@@ -188,15 +188,15 @@ class ReconnectingConnection(ConnectionOwner):
             connection.send(buffered)
         self._owner.connected(self)
 
-    def taken(self, connection: PeerConnection, kind: Kind, body: bytes) -> None:
+    def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
         self._owner.taken(connection, kind, body)
 
     def heard(self, connection: PeerConnection, received_bytes: int) -> None:
         self._owner.heard(connection, received_bytes)
 
-    def round_trip(self, connection: PeerConnection, seconds: float) -> None:
-        self._owner.round_trip(connection, seconds)
+    def on_round_trip_measured(self, connection: PeerConnection, seconds: float) -> None:
+        self._owner.on_round_trip_measured(connection, seconds)
 
-    def lost(self, connection: PeerConnection, why: Refused | Failure) -> None:
+    def lost(self, connection: PeerConnection, why: CloseReason | Failure) -> None:
         if self._pending_dial is None:  # otherwise `_on_connected` handles the loss
             self._handle_connection_loss(why)

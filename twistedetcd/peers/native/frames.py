@@ -21,7 +21,7 @@ HELLO_BYTES_MAX: Final = 4096
 FRAME_HEADER_BYTES: Final = 5
 
 
-class Kind(IntEnum):
+class FrameKind(IntEnum):
     """The frame types of the peer protocol."""
 
     HELLO = 0
@@ -55,7 +55,7 @@ class Kind(IntEnum):
     """Rejects an unneeded or unusable database snapshot; the body is the reason."""
 
 
-_FRAME_KINDS: Final = tuple(Kind)
+_FRAME_KINDS: Final = tuple(FrameKind)
 
 
 class FrameError(Exception):
@@ -79,7 +79,7 @@ class FrameParser:
         """Whether a partial frame is buffered."""
         return bool(self._buffer)
 
-    def receive(self, data: bytes) -> Iterator[tuple[Kind, bytes]]:
+    def receive(self, data: bytes) -> Iterator[tuple[FrameKind, bytes]]:
         """
         Parse received bytes into frames.
 
@@ -113,7 +113,7 @@ class FrameParser:
                 buffer += data[offset:]
 
 
-def frame(kind: Kind, *parts: bytes) -> bytes:
+def frame(kind: FrameKind, *parts: bytes) -> bytes:
     """Encode a frame whose body is the concatenation of ``parts``."""
     return b"".join(((1 + sum(map(len, parts))).to_bytes(4, "big"), bytes((kind,)), *parts))
 
@@ -136,7 +136,7 @@ class Hello(NamedTuple):
     sender: int
     to: int
     lane: Lane
-    server: str
+    server_version: str
     """The sender's server version, for logging."""
     protocol: int = PROTOCOL_VERSION
 
@@ -149,7 +149,7 @@ class Hello(NamedTuple):
                 "from": f"{self.sender:x}",
                 "to": f"{self.to:x}",
                 "lane": self.lane.name.lower(),
-                "server": self.server,
+                "server": self.server_version,
             }
         ).encode()
 

@@ -10,7 +10,7 @@ from twistedetcd.peers.native.dialing import ReconnectingConnection
 from twistedetcd.peers.native.frames import Lane
 from twistedetcd.peers.traffic import PeerTraffic
 
-DUPLICATE_CONNECTION_THRESHOLD, DUPLICATE_WINDOW_SECONDS = 10, 20.0
+DUPLICATE_CONNECTION_THRESHOLD, DUPLICATE_CONNECTION_WINDOW_SECONDS = 10, 20.0
 """
 A peer that replaces its open connection this often within this period is taken to be two processes with the
 same member ID, as happens when a copy of a data directory is started.
@@ -109,5 +109,5 @@ class Peer(PeerTraffic):
         self._duplicate_connection_times.append(now)
         return (
             len(self._duplicate_connection_times) == DUPLICATE_CONNECTION_THRESHOLD
-            and now - self._duplicate_connection_times[0] < DUPLICATE_WINDOW_SECONDS
+            and now - self._duplicate_connection_times[0] < DUPLICATE_CONNECTION_WINDOW_SECONDS
         )

@@ -15,7 +15,7 @@ from twistedetcd.errors import Code, EtcdError, TimeoutError
 from twistedetcd.interfaces import IRaftReceiver
 from twistedetcd.peers.limits import OUTGOING_RPCS_MAX, RPC_REQUEST_BYTES_MAX, RPC_RESPONSE_BYTES_MAX
 from twistedetcd.peers.native.connection import PeerConnection
-from twistedetcd.peers.native.frames import FrameError, Kind, frame
+from twistedetcd.peers.native.frames import FrameError, FrameKind, frame
 
 INCOMING_RPCS_MAX = 1000
 """
@@ -60,7 +60,7 @@ class PeerRPC:
         self._requests_in_flight[self._last_request_id] = (member, response, timeout_call)
         method_name = kind.encode()
         data = frame(
-            Kind.RPC_REQUEST,
+            FrameKind.RPC_REQUEST,
             _REQUEST_ID_STRUCT.pack(self._last_request_id),
             bytes((len(method_name),)),
             method_name,
@@ -77,9 +77,9 @@ class PeerRPC:
     def stop(self) -> None:
         """Fail all outgoing peer RPCs that are in flight."""
         for member in {member for member, _, _ in self._requests_in_flight.values()}:
-            self.lost(member)
+            self.fail_requests_to(member)
 
-    def lost(self, member: int) -> None:
+    def fail_requests_to(self, member: int) -> None:
         """Fail the in-flight RPCs to a member after losing the connection that carries their responses."""
         for request_id in [
             request_id for request_id, request in self._requests_in_flight.items() if request[0] == member
@@ -88,21 +88,21 @@ class PeerRPC:
             timeout_call.cancel()
             response.errback(TimeoutError())
 
-    def taken(self, connection: PeerConnection, kind: Kind, body: bytes) -> None:
+    def handle_frame(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
         """
         Handle a peer RPC request, response or error frame.
 
         Raises:
             FrameError: The frame is invalid.
         """
-        if len(body) <= _REQUEST_ID_STRUCT.size - (kind is Kind.RPC_RESPONSE):
+        if len(body) <= _REQUEST_ID_STRUCT.size - (kind is FrameKind.RPC_RESPONSE):
             raise FrameError(f"{kind.name} frame is too short ({len(body)} bytes)")
-        if kind is Kind.RPC_REQUEST and len(body) > RPC_REQUEST_BYTES_MAX:
+        if kind is FrameKind.RPC_REQUEST and len(body) > RPC_REQUEST_BYTES_MAX:
             raise FrameError(
                 f"peer RPC request is too large ({len(body)} bytes, limit {RPC_REQUEST_BYTES_MAX})"
             )
         [request_id], payload = _REQUEST_ID_STRUCT.unpack_from(body), body[_REQUEST_ID_STRUCT.size :]
-        if kind is Kind.RPC_REQUEST:
+        if kind is FrameKind.RPC_REQUEST:
             self._handle_request(connection, request_id, payload)
             return
         assert connection.remote_hello is not None, "handshake is not complete"
@@ -111,7 +111,7 @@ class PeerRPC:
             return  # the request has timed out, or was sent to another member
         del self._requests_in_flight[request_id]
         timeout_call.cancel()
-        if kind is Kind.RPC_RESPONSE:
+        if kind is FrameKind.RPC_RESPONSE:
             response.callback(payload)
         else:
             response.errback(_decode_error(payload))
@@ -142,7 +142,7 @@ class PeerRPC:
             )
             self._send_error(Failure(error), connection, request_id)
             return
-        connection.send([frame(Kind.RPC_RESPONSE, _REQUEST_ID_STRUCT.pack(request_id), body)])
+        connection.send([frame(FrameKind.RPC_RESPONSE, _REQUEST_ID_STRUCT.pack(request_id), body)])
 
     def _send_error(self, failure: Failure, connection: PeerConnection, request_id: int) -> None:
         error = failure.value
@@ -152,7 +152,7 @@ class PeerRPC:
             _log.failure("peer RPC handler failed unexpectedly", failure)
             code, text = Code.INTERNAL, "internal error"
         connection.send(
-            [frame(Kind.RPC_ERROR, _REQUEST_ID_STRUCT.pack(request_id), bytes((code,)), text.encode())]
+            [frame(FrameKind.RPC_ERROR, _REQUEST_ID_STRUCT.pack(request_id), bytes((code,)), text.encode())]
         )
 
 

@@ -26,8 +26,8 @@ from twistedetcd.peers.limits import (
     SNAPSHOT_CHUNK_FILL_SECONDS_MAX,
     PeerConnectionLimits,
 )
-from twistedetcd.peers.native.connection import ConnectionOwner, PeerConnection, Refused
-from twistedetcd.peers.native.frames import FrameError, Hello, Kind, frame
+from twistedetcd.peers.native.connection import CloseReason, ConnectionOwner, PeerConnection
+from twistedetcd.peers.native.frames import FrameError, FrameKind, Hello, frame
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.raft.types import Message
 from twistedetcd.util.checksum import crc32c
@@ -86,25 +86,25 @@ class OutgoingSnapshot(ConnectionOwner):
     def _on_connected(self, _: object) -> None:
         self._pending_dial = None
         if self._on_done is None:
-            self._connection.disconnect(Refused("stopped", "connection is no longer needed"))
+            self._connection.disconnect(CloseReason("stopped", "connection is no longer needed"))
 
     def _on_connect_failure(self, failure: Failure) -> None:
         self._pending_dial = None
-        self.end(False, failure.getErrorMessage())
+        self.end_transfer(False, failure.getErrorMessage())
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> None:
         self._check_hello(connection, theirs)
 
     def opened(self, connection: PeerConnection) -> None:
-        connection.send([frame(Kind.SNAPSHOT_START, encode_message(self._raft_message))])
+        connection.send([frame(FrameKind.SNAPSHOT_START, encode_message(self._raft_message))])
         try:
             self._chunks = self._db_snapshot.chunks()
         except (EtcdError, MemberError, OSError) as error:
-            self.end(False, str(error))
+            self.end_transfer(False, str(error))
         else:
             self._schedule_next_chunk()
 
-    def ready(self, connection: PeerConnection) -> None:
+    def on_send_queue_drained(self, connection: PeerConnection) -> None:
         self._schedule_next_chunk()
 
     def _schedule_next_chunk(self) -> None:
@@ -121,7 +121,7 @@ class OutgoingSnapshot(ConnectionOwner):
             try:
                 part = next(self._chunks, None)
             except (EtcdError, MemberError, OSError) as error:
-                self.end(False, f"cannot read the database snapshot: {error}", flush=True)
+                self.end_transfer(False, f"cannot read the database snapshot: {error}", flush=True)
                 return
             if part is None:
                 break
@@ -132,10 +132,15 @@ class OutgoingSnapshot(ConnectionOwner):
             part = b""
         if parts:
             self._sent_bytes += size
-            self._connection.send([frame(Kind.SNAPSHOT_CHUNK, *parts)])
+            self._connection.send([frame(FrameKind.SNAPSHOT_CHUNK, *parts)])
         if part is None:
             self._connection.send(
-                [frame(Kind.SNAPSHOT_END, _SNAPSHOT_TRAILER_STRUCT.pack(self._sent_bytes, self._checksum))]
+                [
+                    frame(
+                        FrameKind.SNAPSHOT_END,
+                        _SNAPSHOT_TRAILER_STRUCT.pack(self._sent_bytes, self._checksum),
+                    )
+                ]
             )
             self._send_or_ack_timer = self._clock.callLater(SNAPSHOT_ACK_TIMEOUT_SECONDS, self._ack_timed_out)
         else:
@@ -143,20 +148,22 @@ class OutgoingSnapshot(ConnectionOwner):
 
     def _ack_timed_out(self) -> None:
         self._send_or_ack_timer = None
-        self.end(False, f"peer did not acknowledge the snapshot within {SNAPSHOT_ACK_TIMEOUT_SECONDS:g} s")
+        self.end_transfer(
+            False, f"peer did not acknowledge the snapshot within {SNAPSHOT_ACK_TIMEOUT_SECONDS:g} s"
+        )
 
-    def taken(self, connection: PeerConnection, kind: Kind, body: bytes) -> None:
-        if kind is Kind.SNAPSHOT_ACK:
-            self.end(True, "")
-        elif kind is Kind.SNAPSHOT_REJECTED:
-            self.end(False, body.decode(errors="replace"))
+    def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
+        if kind is FrameKind.SNAPSHOT_ACK:
+            self.end_transfer(True, "")
+        elif kind is FrameKind.SNAPSHOT_REJECTED:
+            self.end_transfer(False, body.decode(errors="replace"))
         else:
             raise FrameError(f"unexpected {kind.name} frame while sending a snapshot")
 
-    def lost(self, connection: PeerConnection, why: Refused | Failure) -> None:
-        self.end(False, why.text if isinstance(why, Refused) else why.getErrorMessage())
+    def lost(self, connection: PeerConnection, why: CloseReason | Failure) -> None:
+        self.end_transfer(False, why.text if isinstance(why, CloseReason) else why.getErrorMessage())
 
-    def end(self, delivered: bool, reason: str, flush: bool = False) -> None:
+    def end_transfer(self, delivered: bool, reason: str, flush: bool = False) -> None:
         """End the transfer (idempotent).  With ``flush``, flush written data before closing."""
         on_done, self._on_done = self._on_done, None
         if on_done is None:
@@ -167,7 +174,7 @@ class OutgoingSnapshot(ConnectionOwner):
         if self._pending_dial is not None:
             self._pending_dial.cancel()
         elif not self._connection.is_closing:
-            self._connection.disconnect(Refused("stopped", reason or "snapshot transfer finished"), flush)
+            self._connection.disconnect(CloseReason("stopped", reason or "snapshot transfer finished"), flush)
         self._db_snapshot.close()
         on_done(self, delivered, reason)
 
@@ -209,17 +216,17 @@ class IncomingSnapshot(ConnectionOwner):
     def opened(self, connection: PeerConnection) -> None:
         self._connection = connection
 
-    def taken(self, connection: PeerConnection, kind: Kind, body: bytes) -> None:
-        if self._is_finishing or kind is Kind.PING:
+    def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
+        if self._is_finishing or kind is FrameKind.PING:
             return  # ignore frames that were in flight when we replied
-        if kind is Kind.SNAPSHOT_START and self._sink is None:
+        if kind is FrameKind.SNAPSHOT_START and self._sink is None:
             try:
                 self._sink = self._receiver.receive_snapshot(_decode_message(body))
             except (EtcdError, MemberError, OSError) as error:
                 self._reject_snapshot(str(error))
-        elif self._sink is None or kind not in (Kind.SNAPSHOT_CHUNK, Kind.SNAPSHOT_END):
+        elif self._sink is None or kind not in (FrameKind.SNAPSHOT_CHUNK, FrameKind.SNAPSHOT_END):
             raise FrameError(f"unexpected {kind.name} frame while receiving a snapshot")
-        elif kind is Kind.SNAPSHOT_CHUNK:
+        elif kind is FrameKind.SNAPSHOT_CHUNK:
             self._write_chunk(self._sink, body)
         else:
             self._verify_and_finish(self._sink, body)
@@ -244,7 +251,7 @@ class IncomingSnapshot(ConnectionOwner):
         maybeDeferred(sink.finish).addCallbacks(self._on_stored, self._on_failure)
 
     def _on_stored(self, _: None) -> None:
-        self._send_reply_frame(frame(Kind.SNAPSHOT_ACK))
+        self._send_reply_frame(frame(FrameKind.SNAPSHOT_ACK))
 
     def _on_failure(self, failure: Failure) -> None:
         if not failure.check(EtcdError, MemberError, OSError):
@@ -259,19 +266,19 @@ class IncomingSnapshot(ConnectionOwner):
                 reason=reason,
             )
         self._is_finishing = True
-        self._send_reply_frame(frame(Kind.SNAPSHOT_REJECTED, reason.encode()))
+        self._send_reply_frame(frame(FrameKind.SNAPSHOT_REJECTED, reason.encode()))
 
     def _send_reply_frame(self, data: bytes) -> None:
         if self._connection is not None and not self._connection.is_closing:
             self._connection.send([data])
 
-    def lost(self, connection: PeerConnection, why: Refused | Failure) -> None:
+    def lost(self, connection: PeerConnection, why: CloseReason | Failure) -> None:
         sink, self._sink = self._sink, None
         if sink is not None:
             sink.abort()
         self._on_closed(self)
 
-    def disconnect(self, why: Refused) -> None:
+    def disconnect(self, why: CloseReason) -> None:
         """Close the connection.  A fully received snapshot is still processed."""
         if self._connection is not None:
             self._connection.disconnect(why)

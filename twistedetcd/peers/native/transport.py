@@ -38,19 +38,19 @@ from twistedetcd.peers.limits import READ_TIMEOUT_SECONDS, PeerConnectionLimits
 from twistedetcd.peers.native.connection import (
     INVALID_FRAME_CODE,
     TRUNCATED_FRAME_CODE,
+    CloseReason,
     ConnectionOwner,
     PeerConnection,
-    Refused,
 )
 from twistedetcd.peers.native.dialing import ReconnectingConnection
-from twistedetcd.peers.native.frames import FrameError, Hello, Kind, Lane, frame
+from twistedetcd.peers.native.frames import FrameError, FrameKind, Hello, Lane, frame
 from twistedetcd.peers.native.peer import Peer
 from twistedetcd.peers.native.rpc import PeerRPC
 from twistedetcd.peers.native.snapshots import IncomingSnapshot, OutgoingSnapshot
-from twistedetcd.peers.port import Network, PeerPortFactory
+from twistedetcd.peers.port import PeerNetwork, PeerPortFactory
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.protocols.yielding import YieldCPU, never_yield
-from twistedetcd.raft.types import URGENT, Message, MessageType
+from twistedetcd.raft.types import URGENT_MESSAGE_TYPES, Message, MessageType
 from twistedetcd.util.log_events import format_address, log_event
 from twistedetcd.wire import decode_message, encode_entry_fields, encode_message
 
@@ -58,9 +58,9 @@ MEMBER_REMOVED_CODE = "removed"
 """The reason code for rejecting a member that was removed from the cluster."""
 REPLACED_CONNECTION_GRACE_SECONDS = 1.0
 """Grace period before closing an inbound connection that the peer has replaced."""
-_ORDINARY_CLOSE_CODES = frozenset({"again", "stopped", "silence", TRUNCATED_FRAME_CODE})
+_UNLOGGED_CLOSE_CODES = frozenset({"again", "stopped", "silence", TRUNCATED_FRAME_CODE})
 """Reason codes of ordinary disconnects, which are not logged as rejected connections."""
-_STOPPING_REASON = Refused("stopped", "this member is stopping")
+_STOPPING_REASON = CloseReason("stopped", "this member is stopping")
 
 
 @implementer(IPeerTransport, IHTTPCarrier, IPeerObservatory)
@@ -87,7 +87,7 @@ class PeerTransport(ConnectionOwner):
     def __init__(
         self,
         clock: IReactorTime,
-        network: Network,
+        network: PeerNetwork,
         jitter: Callable[[], float],
         server: str,
         frame_bytes_max: int,
@@ -146,7 +146,7 @@ class PeerTransport(ConnectionOwner):
         peers, self._peers = self._peers, {}
         outgoing = list(self._outgoing_snapshots.values())
         for transfer in outgoing:
-            transfer.end(False, _STOPPING_REASON.text)
+            transfer.end_transfer(False, _STOPPING_REASON.text)
         self._rpc.stop()
         assert self._port_factory is not None, "not started"
         ports, self._listening_ports = self._listening_ports, ()
@@ -193,9 +193,9 @@ class PeerTransport(ConnectionOwner):
         peer = self._peers.pop(member, None)
         if peer is not None:
             peer.stop()
-        why = Refused("stopped", "peer was removed")
+        why = CloseReason("stopped", "peer was removed")
         if member in self._outgoing_snapshots:
-            self._outgoing_snapshots[member].end(False, why.text)
+            self._outgoing_snapshots[member].end_transfer(False, why.text)
         if member in self._incoming_snapshots:
             self._incoming_snapshots[member].disconnect(why)
 
@@ -219,7 +219,7 @@ class PeerTransport(ConnectionOwner):
         acknowledges = False
         for message in messages:
             assert message.type is not MessageType.SNAP, "snapshots must use send_snapshot"
-            lane = Lane.URGENT if message.type in URGENT else Lane.BULK
+            lane = Lane.URGENT if message.type in URGENT_MESSAGE_TYPES else Lane.BULK
             fields = None
             if message.type is MessageType.APP and message.entries:
                 # By log matching, the last entry identifies the batch, so encode it once for all peers.
@@ -229,7 +229,7 @@ class PeerTransport(ConnectionOwner):
                 if fields is None:
                     fields = encoded[batch_key] = encode_entry_fields(message.entries)
             acknowledges |= message.type is MessageType.APP_RESP
-            data = frame(Kind.MESSAGE, encode_message(message, fields))
+            data = frame(FrameKind.MESSAGE, encode_message(message, fields))
             batches.setdefault((message.to, lane), []).append(data)
         for (member, lane), frames in batches.items():
             self._send_frames(member, lane, frames)
@@ -316,24 +316,24 @@ class PeerTransport(ConnectionOwner):
         Validate the cluster and member IDs in a peer's handshake.
 
         Raises:
-            Refused: The handshake is for another cluster or member, or claims this member's own ID.
+            CloseReason: The handshake is for another cluster or member, or claims this member's own ID.
         """
         if self._receiver is None:
             raise _STOPPING_REASON
         local_ids = self._receiver.cluster_id, self._receiver.member_id
         if theirs.cluster != local_ids[0]:
-            raise Refused(
+            raise CloseReason(
                 "cluster",
                 f"cluster ID mismatch: the sender is in cluster {theirs.cluster:x}, the receiver in "
                 f"{local_ids[0]:x}",
             )
         if theirs.to != local_ids[1]:
-            raise Refused(
+            raise CloseReason(
                 "member",
                 f"member ID mismatch: dialed {theirs.to:x} but reached {local_ids[1]:x}; check the peer URLs",
             )
         if theirs.sender == local_ids[1]:
-            raise Refused(
+            raise CloseReason(
                 "member", f"both peers have member ID {local_ids[1]:x}; check for a copied data directory"
             )
 
@@ -349,7 +349,7 @@ class PeerTransport(ConnectionOwner):
         try:
             self._receiver.admit(theirs.sender)
         except MemberRemovedError as error:
-            raise Refused(MEMBER_REMOVED_CODE, error.message) from error
+            raise CloseReason(MEMBER_REMOVED_CODE, error.message) from error
         return self._build_hello(theirs.sender, theirs.lane)
 
     def opened(self, connection: PeerConnection) -> None:
@@ -359,7 +359,7 @@ class PeerTransport(ConnectionOwner):
         if lane is Lane.IMAGE:
             previous_transfer = self._incoming_snapshots.get(member)
             if previous_transfer is not None:
-                previous_transfer.disconnect(Refused("again", "peer restarted the snapshot transfer"))
+                previous_transfer.disconnect(CloseReason("again", "peer restarted the snapshot transfer"))
             connection.owner = incoming = IncomingSnapshot(
                 self._receiver, member, self._log_limiter, self._on_incoming_snapshot_closed
             )
@@ -370,7 +370,7 @@ class PeerTransport(ConnectionOwner):
         self._inbound_connections[member, lane] = connection
         if replaced is not None:
             # A peer that switches URLs closes the old connection itself; the grace period avoids losing data.
-            why = Refused("again", "peer opened a new connection")
+            why = CloseReason("again", "peer opened a new connection")
             self._call_later(replaced.disconnect, why, seconds=REPLACED_CONNECTION_GRACE_SECONDS)
         peer = self._peers.get(member)
         if peer is not None:
@@ -394,22 +394,22 @@ class PeerTransport(ConnectionOwner):
         if self._incoming_snapshots.get(incoming.member) is incoming:
             del self._incoming_snapshots[incoming.member]
 
-    def taken(self, connection: PeerConnection, kind: Kind, body: bytes) -> None:
+    def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
         receiver = self._receiver
         if receiver is None:
             return
-        if kind is Kind.MESSAGE:
+        if kind is FrameKind.MESSAGE:
             try:
                 receiver.receive(decode_message(body))
             except ValueError as error:
                 raise FrameError(f"cannot decode Raft message: {error}") from error
             except MemberRemovedError:
-                connection.send([frame(Kind.REMOVED)])
-        elif kind in (Kind.RPC_REQUEST, Kind.RPC_RESPONSE, Kind.RPC_ERROR):
-            self._rpc.taken(connection, kind, body)
-        elif kind is Kind.PING:
+                connection.send([frame(FrameKind.REMOVED)])
+        elif kind in (FrameKind.RPC_REQUEST, FrameKind.RPC_RESPONSE, FrameKind.RPC_ERROR):
+            self._rpc.handle_frame(connection, kind, body)
+        elif kind is FrameKind.PING:
             self._notify_if_removed(connection, receiver)
-        elif kind is Kind.REMOVED:
+        elif kind is FrameKind.REMOVED:
             receiver.removed()
         else:
             raise FrameError(f"unexpected {kind.name} frame on a Raft connection")
@@ -420,7 +420,7 @@ class PeerTransport(ConnectionOwner):
         try:
             receiver.admit(connection.remote_hello.sender)
         except MemberRemovedError:
-            connection.send([frame(Kind.REMOVED)])
+            connection.send([frame(FrameKind.REMOVED)])
 
     def heard(self, connection: PeerConnection, received_bytes: int) -> None:
         if self._receiver is not None:
@@ -430,7 +430,7 @@ class PeerTransport(ConnectionOwner):
         if peer is not None:
             peer.record_received(received_bytes)
 
-    def lost(self, connection: PeerConnection, why: Refused | Failure) -> None:
+    def lost(self, connection: PeerConnection, why: CloseReason | Failure) -> None:
         theirs = connection.remote_hello
         if theirs is not None and self._inbound_connections.get((theirs.sender, theirs.lane)) is connection:
             del self._inbound_connections[theirs.sender, theirs.lane]
@@ -440,10 +440,10 @@ class PeerTransport(ConnectionOwner):
                 if not peer.outbound_connections[theirs.lane].connected:
                     self._schedule_unreachable_report(peer)  # outgoing messages were using this connection
                     if theirs.lane is Lane.URGENT:
-                        self._rpc.lost(theirs.sender)
+                        self._rpc.fail_requests_to(theirs.sender)
         if (
-            isinstance(why, Refused)
-            and why.code not in _ORDINARY_CLOSE_CODES
+            isinstance(why, CloseReason)
+            and why.code not in _UNLOGGED_CLOSE_CODES
             and self._port_factory is not None
         ):
             self._port_factory.log_rejection(connection.transport.getPeer(), why.text)
@@ -457,10 +457,10 @@ class PeerTransport(ConnectionOwner):
         if self._refresh_peer_active(peer):
             log_event(self._log.info, "peer became active", peer_id=hex_id)
 
-    def _on_peer_disconnected(self, peer: Peer, why: Refused | Failure) -> None:
+    def _on_peer_disconnected(self, peer: Peer, why: CloseReason | Failure) -> None:
         """Log a lost connection with a peer, and update whether the peer is active."""
         hex_id, error = f"{peer.member:x}", _close_reason_text(why)
-        if isinstance(why, Refused) and why.code in (TRUNCATED_FRAME_CODE, INVALID_FRAME_CODE):
+        if isinstance(why, CloseReason) and why.code in (TRUNCATED_FRAME_CODE, INVALID_FRAME_CODE):
             peer.record_receive_failure()
         log_event(
             self._log.warn,
@@ -484,7 +484,12 @@ class PeerTransport(ConnectionOwner):
     # Callbacks of outbound connections, through `_OutboundEventForwarder`.
 
     def line_lost(
-        self, member: int, line: ReconnectingConnection, why: Refused | Failure, was_open: bool, dropped: bool
+        self,
+        member: int,
+        line: ReconnectingConnection,
+        why: CloseReason | Failure,
+        was_open: bool,
+        dropped: bool,
     ) -> None:
         """Handle a lost outbound connection or a failed connection attempt."""
         peer = self._peers.get(member)
@@ -504,10 +509,10 @@ class PeerTransport(ConnectionOwner):
                 url=line.url,
                 reason=text,
             )
-        if isinstance(why, Refused) and why.code == MEMBER_REMOVED_CODE:
+        if isinstance(why, CloseReason) and why.code == MEMBER_REMOVED_CODE:
             self._receiver.removed()
         if lost_rpcs:
-            self._rpc.lost(member)
+            self._rpc.fail_requests_to(member)
 
     def line_made(self, member: int, line: ReconnectingConnection) -> None:
         """Handle an outbound connection that has completed its handshake."""
@@ -525,8 +530,8 @@ class PeerTransport(ConnectionOwner):
             peer.record_round_trip(seconds)
 
 
-def _close_reason_text(why: Refused | Failure) -> str:
-    return why.text if isinstance(why, Refused) else why.getErrorMessage()
+def _close_reason_text(why: CloseReason | Failure) -> str:
+    return why.text if isinstance(why, CloseReason) else why.getErrorMessage()
 
 
 class _OutboundEventForwarder:
@@ -539,21 +544,23 @@ class _OutboundEventForwarder:
     def greet(self, connection: PeerConnection, theirs: Hello) -> None:
         self._transport.check_greeting(connection, theirs)
         if theirs.sender != self._member:
-            raise Refused("member", f"member ID mismatch: expected {self._member:x}, got {theirs.sender:x}")
+            raise CloseReason(
+                "member", f"member ID mismatch: expected {self._member:x}, got {theirs.sender:x}"
+            )
 
-    def taken(self, connection: PeerConnection, kind: Kind, body: bytes) -> None:
+    def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
         self._transport.taken(connection, kind, body)
 
     def heard(self, connection: PeerConnection, received_bytes: int) -> None:
         self._transport.heard(connection, received_bytes)
 
-    def round_trip(self, connection: PeerConnection, seconds: float) -> None:
+    def on_round_trip_measured(self, connection: PeerConnection, seconds: float) -> None:
         self._transport.measured(self._member, seconds)
 
     def connected(self, line: ReconnectingConnection) -> None:
         self._transport.line_made(self._member, line)
 
     def disconnected(
-        self, line: ReconnectingConnection, why: Refused | Failure, was_open: bool, dropped: bool
+        self, line: ReconnectingConnection, why: CloseReason | Failure, was_open: bool, dropped: bool
     ) -> None:
         self._transport.line_lost(self._member, line, why, was_open, dropped)

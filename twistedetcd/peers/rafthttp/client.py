@@ -15,7 +15,7 @@ from twisted.internet.protocol import Factory
 from twisted.python.failure import Failure
 
 from twistedetcd.peers.limits import CONNECT_TIMEOUT_SECONDS, RPC_RESPONSE_BYTES_MAX
-from twistedetcd.peers.rafthttp.connection import HTTPConnection, headers_of
+from twistedetcd.peers.rafthttp.connection import HTTPConnection, decode_h11_headers
 from twistedetcd.peers.rafthttp.headers import Headers
 from twistedetcd.protocols.http1.client import HTTPRequestError
 
@@ -106,7 +106,7 @@ class ClientConnection(HTTPConnection):
             if len(self._response_body) > RPC_RESPONSE_BYTES_MAX:
                 self.close(f"response is larger than {RPC_RESPONSE_BYTES_MAX} bytes")
         elif isinstance(event, h11.Response):
-            self._response = Response(event.status_code, headers_of(event))
+            self._response = Response(event.status_code, decode_h11_headers(event))
             if event.status_code != 200:
                 self._on_body_data = None
             if self._on_body_data is not None:
@@ -126,7 +126,7 @@ class ClientConnection(HTTPConnection):
         self._finish_request(self._response._replace(body=self._take_response_body()))
 
 
-class Dialer:
+class PeerDialer:
     """
     Opens a member's outbound connections.
 
@@ -178,7 +178,7 @@ class PeerClient:
         urls: The peer's URLs.  A change affects only new connections.
     """
 
-    def __init__(self, dialer: Dialer, urls: Sequence[str]) -> None:
+    def __init__(self, dialer: PeerDialer, urls: Sequence[str]) -> None:
         self.urls = urls
         self._dialer = dialer
         self._failure_count = 0

@@ -11,7 +11,7 @@ from twistedetcd.wire import decode_entry, decode_message, encode_message
 APPEND_ENTRIES_MAX = 1 << 18
 """Maximum entries in one append; more than fit into etcd's batches of 1 MiB."""
 _UINT64_BYTES = 8
-_KEEPALIVE_RECORD, _CONTINUATION_RECORD, _FULL_RECORD = b"\0", b"\1", b"\2"
+_KEEPALIVE_RECORD, _CONTINUATION_RECORD, _FULL_MESSAGE_RECORD = b"\0", b"\1", b"\2"
 
 _RecordParser = Generator[int, bytes, Message | None]
 """Parses one record: yields how many bytes it needs next, and returns ``None`` for a keepalive."""
@@ -28,11 +28,15 @@ def encode(stream: StreamType, message: Message) -> bytes:
     """Encode a message for a stream.  A snapshot request starts with a `StreamType.MESSAGE` record too."""
     data = encode_message(message)
     return b"".join(
-        (_FULL_RECORD if stream is StreamType.APPEND else b"", len(data).to_bytes(_UINT64_BYTES), data)
+        (
+            _FULL_MESSAGE_RECORD if stream is StreamType.APPEND else b"",
+            len(data).to_bytes(_UINT64_BYTES),
+            data,
+        )
     )
 
 
-def keepalive(stream: StreamType) -> bytes:
+def encode_keepalive(stream: StreamType) -> bytes:
     """Return the record that keeps an idle stream open."""
     return (
         _KEEPALIVE_RECORD if stream is StreamType.APPEND else encode(stream, Message(MessageType.HEARTBEAT))
@@ -115,7 +119,7 @@ class RaftStreamDecoder:
             return None
         if record_type == _CONTINUATION_RECORD:
             return (yield from self._parse_continuation())
-        if record_type != _FULL_RECORD:
+        if record_type != _FULL_MESSAGE_RECORD:
             raise ValueError(f"unknown record type {record_type[0]} in an append stream")
         message = yield from self._parse_message()
         if message is not None:

@@ -17,17 +17,17 @@ from zope.interface import implementer
 from twistedetcd.peers.outbox import Outbox
 from twistedetcd.peers.rafthttp.headers import Headers
 from twistedetcd.protocols.tcp import disable_nagle
-from twistedetcd.protocols.tls.verification import refusal
+from twistedetcd.protocols.tls.verification import describe_tls_failure
 from twistedetcd.protocols.writing import can_write_now, write_now
 
 KEEPALIVE_CHECK_SECONDS = 1.0
 """The interval of keepalives and of timeout checks."""
 STALL_TIMEOUT_SECONDS = 30.0
 """A connection is closed when a body in either direction makes no progress for this long."""
-TIMEOUT_MESSAGE = "timed out waiting for the peer"
+PEER_TIMEOUT_MESSAGE = "timed out waiting for the peer"
 
 
-def headers_of(event: h11.Request | h11.Response) -> Headers:
+def decode_h11_headers(event: h11.Request | h11.Response) -> Headers:
     """Return the headers of a request or response."""
     return {name.decode(): value.decode("latin-1") for name, value in event.headers}
 
@@ -39,16 +39,16 @@ class HTTPConnection(Protocol):
 
     Attributes:
         closed: Fires with the reason once the connection is closed.
-        keepalive: Body data to send at every tick, if any.
-        on_drained: Called when the connection is no longer `is_blocked`.
+        keepalive_record: Body data to send at every tick, if any.
+        on_send_queue_drained: Called when the connection is no longer `is_blocked`.
     """
 
     transport: Any
 
     def __init__(self, clock: IReactorTime, role: type[h11.CLIENT | h11.SERVER]) -> None:
         self.closed: Deferred[str] = Deferred()
-        self.keepalive = b""
-        self.on_drained: Callable[[], None] = lambda: None
+        self.keepalive_record = b""
+        self.on_send_queue_drained: Callable[[], None] = lambda: None
         self._clock = clock
         self._h11_connection = h11.Connection(role)
         self._send_queue = Outbox()
@@ -118,12 +118,12 @@ class HTTPConnection(Protocol):
         )
         now = self._clock.seconds()
         if now >= self._close_deadline:
-            self._close_reason = self._close_reason or TIMEOUT_MESSAGE
+            self._close_reason = self._close_reason or PEER_TIMEOUT_MESSAGE
             self.transport.abortConnection()  # also ends a graceful close that the peer delays
         elif now - self._blocked_since >= STALL_TIMEOUT_SECONDS:
             self.close(f"peer has not read for {STALL_TIMEOUT_SECONDS:g} s")
-        elif self.keepalive and not self.is_blocked:
-            self.send_body(self.keepalive)
+        elif self.keepalive_record and not self.is_blocked:
+            self.send_body(self.keepalive_record)
 
     def connectionMade(self) -> None:
         disable_nagle(self.transport)
@@ -153,7 +153,9 @@ class HTTPConnection(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if self._close_reason is None:
-            self._close_reason = refusal(reason) if reason.check(TLSError) else reason.getErrorMessage()
+            self._close_reason = (
+                describe_tls_failure(reason) if reason.check(TLSError) else reason.getErrorMessage()
+            )
         self._keepalive_timer.cancel()
         self._send_queue.take_all()
         self.closed.callback(self._close_reason)
@@ -177,7 +179,7 @@ class HTTPConnection(Protocol):
         while self._send_queue and self.open and not self.is_blocked:
             self._write_to_transport(self._send_queue.take())
         if self.open and not self.is_blocked:
-            self.on_drained()
+            self.on_send_queue_drained()
 
     def stopProducing(self) -> None:
         """Do nothing: the transport is closing, and ``connectionLost`` cleans up."""

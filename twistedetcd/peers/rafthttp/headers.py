@@ -25,7 +25,7 @@ Headers = Mapping[str, str]
 """Header values by lowercase name."""
 
 
-class RejectedError(Exception):
+class RequestRejectedError(Exception):
     """A request is rejected with an HTTP status; the message is the response body."""
 
     def __init__(self, status: int, reason: str) -> None:
@@ -65,32 +65,32 @@ def is_version_supported(remote_headers: Headers) -> bool:
         return _parse_major_minor_version(remote_headers, VERSION_HEADER) >= _parse_major_minor_version(
             {VERSION_HEADER: _OLDEST_SUPPORTED_VERSION}, VERSION_HEADER
         )
-    except RejectedError:
+    except RequestRejectedError:
         return False
 
 
 def check_peer_compatible(remote_headers: Headers, local_headers: Headers) -> None:
-    """Raise `RejectedError`, with a text that etcd matches, for an unsupported version or another cluster."""
+    """Raise `RequestRejectedError`, in etcd's wording, for an unsupported version or another cluster."""
     if _parse_major_minor_version(remote_headers, VERSION_HEADER) < _parse_major_minor_version(
         local_headers, MIN_VERSION_HEADER
     ) or (
         _parse_major_minor_version(local_headers, VERSION_HEADER)
         < _parse_major_minor_version(remote_headers, MIN_VERSION_HEADER)
     ):
-        raise RejectedError(412, "incompatible version")
+        raise RequestRejectedError(412, "incompatible version")
     if remote_headers.get(CLUSTER_ID_HEADER) != local_headers[CLUSTER_ID_HEADER]:
-        raise RejectedError(412, "cluster ID mismatch")
+        raise RequestRejectedError(412, "cluster ID mismatch")
 
 
 def parse_member_id(text: str) -> int:
-    """Parse a member ID; raise `RejectedError` if it is invalid."""
+    """Parse a member ID; raise `RequestRejectedError` if it is invalid."""
     if not re.fullmatch("[0-9a-fA-F]{1,16}", text) or not int(text, 16):
-        raise RejectedError(404, "invalid sender ID")
+        raise RequestRejectedError(404, "invalid sender ID")
     return int(text, 16)
 
 
 def _parse_major_minor_version(headers: Headers, name: str) -> tuple[int, int]:
     match = re.match(r"([0-9]{1,9})\.([0-9]{1,9})\.", headers.get(name, "2.0.0"))
     if match is None:
-        raise RejectedError(412, "incompatible version")
+        raise RequestRejectedError(412, "incompatible version")
     return int(match[1]), int(match[2])

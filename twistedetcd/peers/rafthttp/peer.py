@@ -29,9 +29,9 @@ from twistedetcd.peers.limits import (
 )
 from twistedetcd.peers.outbox import Outbox
 from twistedetcd.peers.rafthttp import codec, rpc
-from twistedetcd.peers.rafthttp.client import ClientConnection, Dialer, PeerClient, Request, Response
+from twistedetcd.peers.rafthttp.client import ClientConnection, PeerClient, PeerDialer, Request, Response
 from twistedetcd.peers.rafthttp.codec import StreamType
-from twistedetcd.peers.rafthttp.connection import KEEPALIVE_CHECK_SECONDS, TIMEOUT_MESSAGE
+from twistedetcd.peers.rafthttp.connection import KEEPALIVE_CHECK_SECONDS, PEER_TIMEOUT_MESSAGE
 from twistedetcd.peers.rafthttp.headers import (
     PROTOCOLS_HEADER,
     RECIPIENT_HEADER,
@@ -54,7 +54,7 @@ RPC_CONNECTIONS_MAX = 32
 PIPELINE_PATH = "/raft"
 STREAM_PATH = "/raft/stream/"
 
-_T = TypeVar("_T")
+_TaskResult = TypeVar("_TaskResult")
 _log = Logger()
 
 
@@ -63,7 +63,7 @@ class TransportContext(NamedTuple):
 
     clock: IReactorTime
     receiver: IRaftReceiver
-    dialer: Dialer
+    dialer: PeerDialer
     limits: PeerConnectionLimits
     log_limiter: LogLimiter
     call_later: Callable[..., None]
@@ -99,7 +99,7 @@ class Peer(PeerTraffic):
         self._snapshot_upload: Deferred[None] | None = None
         self._rpc_semaphore = DeferredSemaphore(RPC_CONNECTIONS_MAX)
 
-    def add(self, urls: Sequence[str]) -> None:
+    def add_to_membership(self, urls: Sequence[str]) -> None:
         """Set the URLs from the membership, and start reading the peer's streams."""
         self.client.urls = urls
         if not self.is_in_membership:
@@ -126,16 +126,16 @@ class Peer(PeerTraffic):
         ):  # newest first, so that no waiting RPC gets a slot
             task.cancel()
 
-    def _start_task(self, work: Coroutine[Any, Any, _T]) -> Deferred[_T]:
+    def _start_task(self, work: Coroutine[Any, Any, _TaskResult]) -> Deferred[_TaskResult]:
         """Run a background coroutine that is cancelled when this peer is stopped."""
 
-        def forget(result: Any) -> Any:
+        def untrack_task(result: Any) -> Any:
             del self._background_tasks[task]
             return result
 
         task = Deferred.fromCoroutine(work)
         self._background_tasks[task] = None
-        return task.addBoth(forget)
+        return task.addBoth(untrack_task)
 
     def _run_in_background(self, work: Coroutine[Any, Any, None]) -> None:
         self._start_task(work).addErrback(lambda failure: failure.trap(CancelledError))
@@ -212,7 +212,7 @@ class Peer(PeerTraffic):
             self._context.log_limiter.forget(self._hex_id)  # it had recovered, so this is a new failure
         message = "peer became inactive (message send to peer failed)"
         self._log_once(_log.warn, message, peer_id=self._hex_id, error=reason)
-        if reason == TIMEOUT_MESSAGE:  # connections that only write cannot detect a partition themselves
+        if reason == PEER_TIMEOUT_MESSAGE:  # connections that only write cannot detect a partition themselves
             for writer in self._outgoing_streams.values():
                 writer.close(reason)
             if self._snapshot_upload is not None:
@@ -247,7 +247,7 @@ class Peer(PeerTraffic):
             self._report_dropped_messages()
         self._outgoing_streams[stream] = connection
         connection.start_streaming_response()
-        connection.keepalive = codec.keepalive(stream)
+        connection.keepalive_record = codec.encode_keepalive(stream)
         connection.on_close(partial(self._detach_outgoing_stream, stream, connection))
         if stream in self._redial_backoffs:
             self._redial_backoffs[stream].callback(None)

@@ -20,7 +20,7 @@ from twistedetcd.peers.rafthttp.headers import (
     RECIPIENT_HEADER,
     SENDER_HEADER,
     Headers,
-    RejectedError,
+    RequestRejectedError,
     check_peer_compatible,
     parse_member_id,
     speaks_native,
@@ -56,7 +56,7 @@ class PeerRequestRouter:
     def route(
         self, connection: ServerConnection, method: str, path: str, headers: Headers
     ) -> RequestBodySink:
-        """Return the destination of a request's body, or raise `RejectedError`."""
+        """Return the destination of a request's body, or raise `RequestRejectedError`."""
         if path == rpc.PROBING_PATH:
             _check_http_method(method, "GET")
             return BufferedBody(0, lambda _: _respond_to_probe(connection))
@@ -67,19 +67,19 @@ class PeerRequestRouter:
             return BufferedBody(0, lambda _: self._serve_stream(connection, stream, sender, headers))
         if not path.startswith(PIPELINE_PATH):
             # etcd uses other connections for these, and would take a 404 to mean that a lease has expired.
-            raise RejectedError(421, "paths outside /raft need a separate connection")
-        if path not in (PIPELINE_PATH, snapshots.PATH) and not path.startswith(rpc.PATH):
-            raise RejectedError(404, "unknown path")
+            raise RequestRejectedError(421, "paths outside /raft need a separate connection")
+        if path not in (PIPELINE_PATH, snapshots.SNAPSHOT_PATH) and not path.startswith(rpc.RPC_PATH_PREFIX):
+            raise RequestRejectedError(404, "unknown path")
         _check_http_method(method, "POST")
         sender = self._admit_sender(headers.get(SENDER_HEADER, ""), headers, is_stream=False)
         peer = self._peer_for_sender(sender, headers)
-        connection.is_member = True
+        connection.is_from_member = True
         bytes_max = self._context.limits.frame_bytes_max
         if path == PIPELINE_PATH:
             return BufferedBody(bytes_max, partial(self._serve_message, connection, peer))
-        if path == snapshots.PATH:
+        if path == snapshots.SNAPSHOT_PATH:
             return snapshots.SnapshotBodySink(connection, self._receiver, bytes_max)
-        kind = unquote(path.removeprefix(rpc.PATH))
+        kind = unquote(path.removeprefix(rpc.RPC_PATH_PREFIX))
         return BufferedBody(RPC_REQUEST_BYTES_MAX, partial(self._serve_rpc, connection, sender, kind))
 
     def _admit_sender(self, sender_text: str, headers: Headers, is_stream: bool) -> int:
@@ -90,15 +90,15 @@ class PeerRequestRouter:
             if sender in self._context.removed_senders:
                 raise MemberRemovedError
         except MemberRemovedError as error:
-            raise RejectedError(410 if is_stream else 403, error.message) from error
+            raise RequestRejectedError(410 if is_stream else 403, error.message) from error
         if (is_stream or RECIPIENT_HEADER in headers) and headers.get(
             RECIPIENT_HEADER
         ) != self._local_headers[SENDER_HEADER]:
-            raise RejectedError(412, "the request is addressed to another member")
+            raise RequestRejectedError(412, "the request is addressed to another member")
         if sender == self._receiver.member_id:
-            raise RejectedError(412, "the sender uses this member's own ID")
+            raise RequestRejectedError(412, "the sender uses this member's own ID")
         if speaks_native(headers) and speaks_native(self._local_headers):
-            raise RejectedError(412, "both members speak twistedetcd's protocol; switching to it")
+            raise RequestRejectedError(412, "both members speak twistedetcd's protocol; switching to it")
         return sender
 
     def _serve_stream(
@@ -106,8 +106,8 @@ class PeerRequestRouter:
     ) -> None:
         peer = self._peer_for_sender(sender, headers)
         if peer is None or not peer.is_in_membership:
-            raise RejectedError(404, f"sender {sender:x} is not a known member")
-        connection.is_member = True
+            raise RequestRejectedError(404, f"sender {sender:x} is not a known member")
+        connection.is_from_member = True
         peer.attach_outgoing_stream(stream, connection)
 
     def _serve_message(self, connection: ServerConnection, peer: Peer | None, body: bytes) -> None:
@@ -116,9 +116,9 @@ class PeerRequestRouter:
         try:
             self._receiver.receive(codec.decode(body))
         except ValueError as error:
-            raise RejectedError(400, f"cannot decode Raft message: {error}") from error
+            raise RequestRejectedError(400, f"cannot decode Raft message: {error}") from error
         except MemberRemovedError as error:
-            raise RejectedError(403, error.message) from error
+            raise RequestRejectedError(403, error.message) from error
         connection.respond(204)
         self._receiver.received()
 
@@ -129,7 +129,7 @@ class PeerRequestRouter:
 
 def _check_http_method(method: str, allowed: str) -> None:
     if method != allowed:
-        raise RejectedError(405, "Method Not Allowed")
+        raise RequestRejectedError(405, "Method Not Allowed")
 
 
 def _respond_to_probe(connection: ServerConnection) -> None:

@@ -1,7 +1,7 @@
 """
 Translation of outgoing peer RPCs into HTTP requests.
 
-A twistedetcd member serves every RPC under `PATH`.  etcd has a route of its own for some of them.
+A twistedetcd member serves every RPC under `RPC_PATH_PREFIX`.  etcd has a route of its own for some of them.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.peers.rafthttp.client import Request, Response
 
-PATH = "/raft/rpc/"
+RPC_PATH_PREFIX = "/raft/rpc/"
 PROBING_PATH = "/raft/probing"
 ERROR_CODE_HEADER = "x-twistedetcd-code"
 """The response header with the status code of a failed RPC, whose message is the body."""
@@ -61,7 +61,7 @@ async def ask(send: SendRequest, is_etcd: bool, kind: str, body: bytes) -> bytes
 
 
 async def _send_generic_rpc(send: SendRequest, kind: str, body: bytes) -> bytes:
-    response = await send(Request("POST", PATH + quote(kind, safe=""), body))
+    response = await send(Request("POST", RPC_PATH_PREFIX + quote(kind, safe=""), body))
     if ERROR_CODE_HEADER in response.headers:
         raise EtcdError.told(Code(int(response.headers[ERROR_CODE_HEADER])), response.body.decode())
     if response.status != 200:

@@ -15,16 +15,16 @@ from twistedetcd.peers.rafthttp.connection import (
     KEEPALIVE_CHECK_SECONDS,
     STALL_TIMEOUT_SECONDS,
     HTTPConnection,
-    headers_of,
+    decode_h11_headers,
 )
-from twistedetcd.peers.rafthttp.headers import Headers, RejectedError
+from twistedetcd.peers.rafthttp.headers import Headers, RequestRejectedError
 
 IDLE_TIMEOUT_SECONDS = 60.0
 """Timeout for the next request on a connection."""
 
 
 class RequestBodySink(Protocol):
-    """The destination of a request body.  `write` and `end` may raise `RejectedError`."""
+    """The destination of a request body.  `write` and `end` may raise `RequestRejectedError`."""
 
     def write(self, data: bytes) -> None:
         """Handle the next part of the body."""
@@ -46,7 +46,7 @@ class BufferedBody:
 
     def write(self, data: bytes) -> None:
         if len(self._data) + len(data) > self._bytes_max:
-            raise RejectedError(400, f"request body is larger than {self._bytes_max} bytes")
+            raise RequestRejectedError(400, f"request body is larger than {self._bytes_max} bytes")
         self._data += data
 
     def end(self) -> None:
@@ -63,11 +63,11 @@ class ServerConnection(HTTPConnection):
     Args:
         clock: Schedules timeouts.
         headers: Added to each response.
-        route: Takes this connection and a request's method, path and headers; may raise `RejectedError`.
+        route: Takes this connection and a request's method, path, headers; may raise `RequestRejectedError`.
         log: Logs the remote address and the reason of a rejected request.
 
     Attributes:
-        is_member: Whether a member's request is in progress, which protects the connection from eviction.
+        is_from_member: Whether a member's request is in progress; protects the connection from eviction.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class ServerConnection(HTTPConnection):
         log: Callable[[IAddress, str], None],
     ) -> None:
         super().__init__(clock, h11.SERVER)
-        self.is_member = False
+        self.is_from_member = False
         self._headers = headers
         self._route_request = route
         self._log_rejection = log
@@ -93,7 +93,7 @@ class ServerConnection(HTTPConnection):
 
     def respond(self, status: int, body: bytes = b"", headers: Headers | None = None) -> None:
         """Send a complete response, unless the connection is closed."""
-        self.is_member = False
+        self.is_from_member = False
         if not self.open:
             return
         headers = dict(headers or {})
@@ -113,7 +113,7 @@ class ServerConnection(HTTPConnection):
         else:
             self.close("the last response was sent", flush=True)
 
-    def reject(self, error: RejectedError) -> None:
+    def reject(self, error: RequestRejectedError) -> None:
         """Log a rejection, send it as the response, and close the connection."""
         self._abort_body()
         self._log_rejection(self.transport.getPeer(), str(error))
@@ -128,21 +128,21 @@ class ServerConnection(HTTPConnection):
             if isinstance(event, h11.Request):
                 self._request_method = event.method.decode()
                 self._body_sink = self._route_request(
-                    self, self._request_method, event.target.decode(), headers_of(event)
+                    self, self._request_method, event.target.decode(), decode_h11_headers(event)
                 )
-                self.set_close_timeout(STALL_TIMEOUT_SECONDS, reset_on_data=self.is_member)
+                self.set_close_timeout(STALL_TIMEOUT_SECONDS, reset_on_data=self.is_from_member)
             elif self._body_sink is not None and isinstance(event, h11.Data):
                 self._body_sink.write(bytes(event.data))
             elif self._body_sink is not None:
                 body, self._body_sink = self._body_sink, None
                 self.set_close_timeout(inf)
                 body.end()
-        except RejectedError as error:
+        except RequestRejectedError as error:
             self.reject(error)
 
     def _on_protocol_error(self, reason: str) -> None:
         if self._h11_connection.our_state in (h11.IDLE, h11.SEND_RESPONSE):
-            self.reject(RejectedError(400, reason))
+            self.reject(RequestRejectedError(400, reason))
         else:
             self.close(reason)
 

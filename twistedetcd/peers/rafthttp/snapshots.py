@@ -23,11 +23,11 @@ from twistedetcd.peers.limits import (
 )
 from twistedetcd.peers.rafthttp.client import ClientConnection, Request, Response
 from twistedetcd.peers.rafthttp.codec import RaftStreamDecoder, StreamType, encode
-from twistedetcd.peers.rafthttp.headers import RejectedError
+from twistedetcd.peers.rafthttp.headers import RequestRejectedError
 from twistedetcd.peers.rafthttp.server import ServerConnection
 from twistedetcd.raft.types import Message, MessageType
 
-PATH = "/raft/snapshot"
+SNAPSHOT_PATH = "/raft/snapshot"
 _STORAGE_ERRORS = (EtcdError, MemberError, OSError)
 _log = Logger()
 
@@ -43,11 +43,11 @@ class SnapshotUpload:
     async def send(self, message: Message) -> Response:
         """Return the peer's response, or raise ``HTTPRequestError``.  The connection is closed either way."""
         connection = self._connection
-        request = Request("POST", PATH, None, {"content-type": "application/octet-stream"})
+        request = Request("POST", SNAPSHOT_PATH, None, {"content-type": "application/octet-stream"})
         response = connection.request(request)
         connection.send_body(encode(StreamType.MESSAGE, message))
         self._send_timer = self._clock.callLater(0, self._send_chunk)
-        connection.on_drained = self._schedule_next_chunk
+        connection.on_send_queue_drained = self._schedule_next_chunk
         try:
             return await response
         finally:
@@ -78,7 +78,7 @@ class SnapshotUpload:
             connection.close(f"cannot read the database snapshot: {error}", flush=True)
             return
         if chunk is None:
-            connection.on_drained = lambda: None
+            connection.on_send_queue_drained = lambda: None
             connection.set_close_timeout(SNAPSHOT_ACK_TIMEOUT_SECONDS)
             connection.send(h11.EndOfMessage())
             return
@@ -111,14 +111,14 @@ class SnapshotBodySink:
         try:
             message = next(self._decoder.receive(data), None)
         except ValueError as error:
-            raise RejectedError(400, f"cannot decode Raft message: {error}") from error
+            raise RequestRejectedError(400, f"cannot decode Raft message: {error}") from error
         if message is not None and message.type is not MessageType.SNAP:
-            raise RejectedError(400, "snapshot request does not start with a snapshot message")
+            raise RequestRejectedError(400, "snapshot request does not start with a snapshot message")
         return message
 
     def end(self) -> None:
         if self._sink is None:
-            raise RejectedError(400, "snapshot request ends within its Raft message")
+            raise RequestRejectedError(400, "snapshot request ends within its Raft message")
         maybeDeferred(self._sink.finish).addCallbacks(
             lambda _: self._connection.respond(204), self._on_failure
         )
@@ -133,5 +133,5 @@ class SnapshotBodySink:
             self._sink.abort()
 
 
-def _storage_rejection(reason: str) -> RejectedError:
-    return RejectedError(500, f"cannot store the database snapshot: {reason}")
+def _storage_rejection(reason: str) -> RequestRejectedError:
+    return RequestRejectedError(500, f"cannot store the database snapshot: {reason}")

@@ -19,8 +19,8 @@ from twistedetcd.interfaces import (
     PeerStatistics,
 )
 from twistedetcd.peers.limits import PeerConnectionLimits
-from twistedetcd.peers.port import Network, PeerPortFactory
-from twistedetcd.peers.rafthttp.client import Dialer
+from twistedetcd.peers.port import PeerNetwork, PeerPortFactory
+from twistedetcd.peers.rafthttp.client import PeerDialer
 from twistedetcd.peers.rafthttp.codec import StreamType
 from twistedetcd.peers.rafthttp.headers import PEER_URLS_HEADER, AdvertisedMemberInfo, Headers
 from twistedetcd.peers.rafthttp.peer import Peer, TransportContext
@@ -29,7 +29,7 @@ from twistedetcd.peers.rafthttp.server import ServerConnection
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.raft.types import Message, MessageType
 
-UNKNOWN_SENDERS_MAX = 16
+NON_MEMBER_SENDERS_MAX = 16
 """How many senders outside the known membership can be replied to; a further one replaces the oldest."""
 
 
@@ -54,7 +54,7 @@ class RaftHTTPTransport:
     def __init__(
         self,
         clock: IReactorTime,
-        network: Network,
+        network: PeerNetwork,
         advertised: AdvertisedMemberInfo,
         limits: PeerConnectionLimits,
     ) -> None:
@@ -90,7 +90,7 @@ class RaftHTTPTransport:
         self._context = TransportContext(
             clock=self._clock,
             receiver=receiver,
-            dialer=Dialer(self._clock, self._network.endpoint, self._local_headers),
+            dialer=PeerDialer(self._clock, self._network.endpoint, self._local_headers),
             limits=self._limits,
             log_limiter=self._log_limiter,
             call_later=self._call_later,
@@ -149,7 +149,7 @@ class RaftHTTPTransport:
             return
         if member not in self.peers:
             self.peers[member] = Peer(self._context, member, urls)
-        self.peers[member].add(urls)
+        self.peers[member].add_to_membership(urls)
 
     def remove_peer(self, member: int) -> None:
         """Disconnect from a peer that was removed from the cluster."""
@@ -170,7 +170,7 @@ class RaftHTTPTransport:
         if peer is None and headers.get(PEER_URLS_HEADER):
             # A joining or lagging member must reply to a leader that it has not heard of yet.
             unknown = [member for member, known in self.peers.items() if not known.is_in_membership]
-            if len(unknown) >= UNKNOWN_SENDERS_MAX:
+            if len(unknown) >= NON_MEMBER_SENDERS_MAX:
                 self.disconnect_peer(unknown[0])
             peer = self.peers[sender] = Peer(self._context, sender, headers[PEER_URLS_HEADER].split(","))
         if peer is not None:

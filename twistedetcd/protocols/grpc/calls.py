@@ -197,7 +197,7 @@ class Call(Stream):
         else:
             prefix = message_prefix(length)
         self.done = True
-        connection.in_progress -= 1
+        connection.unary_calls_in_flight -= 1
         if not connection.has_output:
             connection.has_output = True
             connection.wake()
@@ -212,7 +212,7 @@ class Call(Stream):
             self.reply(b"".join(parts))
         elif not self._fail_or_postpone_response(length):
             self.done = True
-            self.connection.in_progress -= 1
+            self.connection.unary_calls_in_flight -= 1
             self.connection.mark_output_pending()
             prefix = message_prefix(length)
             self.connection.http2.respond_in_parts(self, _OK_RESPONSE, prefix, *parts)
@@ -224,7 +224,7 @@ class Call(Stream):
             problem = self._reason_not_to_send(length)
         elif self.connection.can_send_large_response(self):
             self.uses_backpressure = True
-        elif self.connection.postpone(self):
+        elif self.connection.postpone_read(self):
             return True
         else:
             problem = UNREAD_LIMIT_ERROR_MESSAGE
@@ -347,13 +347,13 @@ class Call(Stream):
         """Replenish the flow-control window after `pause`."""
         length, self._withheld_window_bytes = self._withheld_window_bytes, None
         if length and not self.done:
-            self.connection.http2.consumed(self, length)
+            self.connection.http2.acknowledge_data(self, length)
             self.connection.mark_output_pending()
 
     def taken(self, length: int) -> None:
         """Credit consumed request bytes to the flow-control window, deferring this while paused."""
         if self._withheld_window_bytes is None:
-            self.connection.http2.consumed(self, length)
+            self.connection.http2.acknowledge_data(self, length)
         else:
             self._withheld_window_bytes += length
 

@@ -45,7 +45,7 @@ DISCARDED_COUNTERS = CallCountsForLabel()
 """Placeholder counters for calls that are excluded from metrics; never reported."""
 
 
-class Traffic:
+class ClientTrafficCounters:
     """
     Counters for one client.
 
@@ -64,13 +64,13 @@ class Traffic:
         self.is_stale = is_stale
 
 
-ClientTrafficLookup = Callable[["ServerCall"], Traffic]
+ClientTrafficLookup = Callable[["ServerCall"], ClientTrafficCounters]
 """Returns the counters of a call's client."""
-UNATTRIBUTED_TRAFFIC = Traffic(is_stale=True)
+UNATTRIBUTED_TRAFFIC = ClientTrafficCounters(is_stale=True)
 """Placeholder counters for traffic from an unidentified client; never reported."""
 
 
-def unattributed_traffic(call: ServerCall) -> Traffic:
+def unattributed_traffic(call: ServerCall) -> ClientTrafficCounters:
     """Return one shared set of traffic counters for every call, when clients are not tracked separately."""
     return UNATTRIBUTED_TRAFFIC
 
@@ -87,7 +87,7 @@ class CallCounters:
     Attributes:
         received_bytes: Bytes from clients, including framing.
         sent_bytes: Bytes to clients.
-        in_progress: Functions that return the calls in progress, one of each port.
+        active_call_getters: Functions that return the calls in progress, one of each port.
     """
 
     def __init__(
@@ -99,9 +99,9 @@ class CallCounters:
         self._label_for_request = label
         self._counters_by_label: dict[Hashable, CallCountsForLabel] = {}
         self.received_bytes = self.sent_bytes = 0
-        self.in_progress: list[Callable[[], Iterable[Call]]] = []
+        self.active_call_getters: list[Callable[[], Iterable[Call]]] = []
 
-    def calls(self, request: Request) -> CallCountsForLabel:
+    def counts_for_request(self, request: Request) -> CallCountsForLabel:
         """Return the call counters for a request's metric label, creating them on first use."""
         label = self._label_for_request(request)
         if label is None or (
@@ -113,7 +113,7 @@ class CallCounters:
     def totals(self) -> dict[Hashable, CallTotals]:
         """Return the current totals by label."""
         running = Counter(
-            id(call.request.calls) for port in self.in_progress for call in port() if not call.done
+            id(call.request.calls) for port in self.active_call_getters for call in port() if not call.done
         )
         return {
             label: _compute_call_totals(calls, running[id(calls)])

@@ -53,7 +53,7 @@ def unary(
         serialize: Encodes a response.
     """
 
-    def begin(call: Call, raw: bytes) -> None:
+    def handle_unary_call(call: Call, raw: bytes) -> None:
         try:
             request = parse(raw)
         except Exception as error:  # whatever the message format raises
@@ -65,7 +65,7 @@ def unary(
         responding.addErrback(_fail_call, call)
 
     # Application methods are served over gRPC only, so their calls are always `Call` objects.
-    return Method(unary=cast("Callable[[ServerCall, bytes], None]", begin))
+    return Method(unary=cast("Callable[[ServerCall, bytes], None]", handle_unary_call))
 
 
 def streaming(

@@ -16,7 +16,7 @@ _VALID_NAME_PATTERN = re.compile(rb"[0-9a-z_.-]+")
 _VALID_VALUE_PATTERN = re.compile(rb"[ -~]*")
 _RESERVED_NAME_PATTERN = re.compile(rb"grpc-.*|content-type|te")
 _TIMEOUT_DIGITS_MAX = 8
-_TIMEOUT_UNITS = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+_SECONDS_BY_TIMEOUT_UNIT = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 
 
 def percent_encode(message: str) -> bytes:
@@ -34,7 +34,7 @@ def percent_encode(message: str) -> bytes:
     )
 
 
-def text(value: bytes) -> str:
+def header_text(value: bytes) -> str:
     """Decode a header value for inclusion in a gRPC status message."""
     return value.decode("utf-8", "surrogateescape")
 
@@ -45,10 +45,10 @@ def is_grpc_content_type(content_type: bytes) -> bool:
     return len(rest) < len(content_type) and rest[:1] in (b"", b"+", b";")
 
 
-def timeout_seconds(value: bytes) -> tuple[float, str | None]:
+def parse_grpc_timeout(value: bytes) -> tuple[float, str | None]:
     """Parse ``grpc-timeout``; return the seconds and, if it is malformed, an error message."""
     digits = value[:-1]
-    unit = _TIMEOUT_UNITS.get(value[-1:])
+    unit = _SECONDS_BY_TIMEOUT_UNIT.get(value[-1:])
     if unit is not None and digits.isdigit() and len(digits) <= _TIMEOUT_DIGITS_MAX:
         return int(digits) * unit, None
     if not digits:
@@ -59,7 +59,7 @@ def timeout_seconds(value: bytes) -> tuple[float, str | None]:
         problem = "transport: timeout unit is not recognized"
     else:
         problem = "transport: timeout is not a number"
-    return 0.0, f'malformed grpc-timeout: {problem}: "{text(value)}"'
+    return 0.0, f'malformed grpc-timeout: {problem}: "{header_text(value)}"'
 
 
 def decode_binary_values(coded: bytes) -> list[bytes] | None:
@@ -74,7 +74,10 @@ def find_binary_header_error(headers: list[Header]) -> str | None:
     """Return an error message for the first invalid ``-bin`` header, or ``None``."""
     for name, value in headers:
         if name.endswith(_BINARY_HEADER_SUFFIX) and decode_binary_values(value) is None:
-            return f'malformed binary metadata "{text(value)}" in header "{text(name)}": illegal base64 data'
+            return (
+                f'malformed binary metadata "{header_text(value)}" in header "{header_text(name)}": '
+                "illegal base64 data"
+            )
     return None
 
 

@@ -16,9 +16,9 @@ from twistedetcd.protocols.grpc.compression import GZIP
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.grpc.metadata import (
     find_binary_header_error,
+    header_text,
     is_grpc_content_type,
-    text,
-    timeout_seconds,
+    parse_grpc_timeout,
 )
 from twistedetcd.protocols.http2.hpack import Header
 
@@ -33,7 +33,7 @@ _METHOD_NOT_ALLOWED = b"405"
 
 def parse_timeout_header(value: bytes) -> float | Refusal:
     """Convert a ``grpc-timeout`` header value to seconds."""
-    seconds, problem = timeout_seconds(value)
+    seconds, problem = parse_grpc_timeout(value)
     return Refusal(Code.INTERNAL, problem, _BAD_REQUEST) if problem else seconds
 
 
@@ -59,7 +59,7 @@ class RequestParser:
         self._parse_metadata = terms
         self._counters = counters
 
-    def interpret(self, headers: list[Header]) -> Request:
+    def parse_request_headers(self, headers: list[Header]) -> Request:
         """Parse request headers; called once per distinct header list, ignoring ``grpc-timeout``."""
         fields = dict(reversed(headers))  # the first of a repeated name wins
         encoding = fields.get(b"grpc-encoding", _IDENTITY_ENCODING)
@@ -68,14 +68,18 @@ class RequestParser:
         request = Request(method.unary, method.stream, encoding, tuple(headers), refusal)
         if self._parse_metadata is not None:
             request = request._replace(terms=self._parse_metadata(request))
-        return request if self._counters is None else request._replace(calls=self._counters.calls(request))
+        return (
+            request
+            if self._counters is None
+            else request._replace(calls=self._counters.counts_for_request(request))
+        )
 
     def _find_rejection_status(
         self, headers: list[Header], fields: Mapping[bytes, bytes], encoding: bytes
     ) -> Refusal | None:
         content_type = fields.get(b"content-type", b"")
         if not is_grpc_content_type(content_type):
-            value_text = text(content_type)
+            value_text = header_text(content_type)
             return Refusal(
                 Code.INVALID_ARGUMENT,
                 f'invalid gRPC request content-type "{value_text}"',
@@ -85,13 +89,13 @@ class RequestParser:
         if problem:
             return Refusal(Code.INTERNAL, problem, _BAD_REQUEST)
         if fields[b":method"] != b"POST":
-            value_text = text(fields[b":method"])
+            value_text = header_text(fields[b":method"])
             problem = f'Received a HEADERS frame with :method "{value_text}" which should be POST'
             return Refusal(Code.INTERNAL, problem, _METHOD_NOT_ALLOWED)
         if fields[b":path"] not in self._methods:
-            return Refusal(Code.UNIMPLEMENTED, self._unknown_method_message(text(fields[b":path"])))
+            return Refusal(Code.UNIMPLEMENTED, self._unknown_method_message(header_text(fields[b":path"])))
         if encoding not in (_IDENTITY_ENCODING, GZIP):
-            value_text = text(encoding)
+            value_text = header_text(encoding)
             return Refusal(
                 Code.UNIMPLEMENTED, f'grpc: Decompressor is not installed for grpc-encoding "{value_text}"'
             )

@@ -91,12 +91,17 @@ class Connection:
         self.wake = wake
         self._message_bytes_max = message_bytes_max
         self.http2 = ServerConnection(
-            parser.interpret, Call, max_concurrent_streams, TIMEOUT_HEADER, parse_timeout_header, pings
+            parser.parse_request_headers,
+            Call,
+            max_concurrent_streams,
+            TIMEOUT_HEADER,
+            parse_timeout_header,
+            pings,
         )
         self.has_output = True
         self.streaming_call_count = 0
         """Streaming calls in progress; they end when the client likes, so they do not count as load."""
-        self.in_progress = 0
+        self.unary_calls_in_flight = 0
         """The number of unary calls that await a handler's response."""
         self.transport_buffered_bytes = (
             0  # output returned by `take_output`, but not by the transport; the owner counts it
@@ -125,12 +130,12 @@ class Connection:
             not self.postponed_reads and self.unread_bytes() <= self.unread_bytes_max
         )
 
-    def postpone(self, call: Call) -> bool:
+    def postpone_read(self, call: Call) -> bool:
         """Queue a read RPC until buffer space is free for its response; return false if the queue is full."""
         if len(self.postponed_reads) >= POSTPONED_READS_MAX:
             return False
         self.postponed_reads[call] = None
-        self.in_progress -= 1  # postponed calls must not stop WINDOW_UPDATE frames from being read
+        self.unary_calls_in_flight -= 1  # postponed calls must not stop WINDOW_UPDATE frames from being read
         return True
 
     def resume(self) -> None:
@@ -139,7 +144,7 @@ class Connection:
         if self.postponed_reads and is_free and self.unread_bytes() <= self.unread_bytes_max:
             self._last_resumed_read = call = next(iter(self.postponed_reads))
             del self.postponed_reads[call]
-            self.in_progress += 1
+            self.unary_calls_in_flight += 1
             assert call.again is not None, "only reads that can be repeated are postponed"
             try:
                 call.again()
@@ -216,7 +221,7 @@ class Connection:
             self.mark_output_pending()
         self.traffic.received_bytes += len(data)
         self.traffic.peer = self.peer
-        self.in_progress += served
+        self.unary_calls_in_flight += served
         return served
 
     def pause_output(self) -> None:
@@ -288,7 +293,7 @@ class Connection:
         elif call in self.postponed_reads:
             del self.postponed_reads[call]
         elif call.request.unary is not None and call.remote_closed and not call.rejected:
-            self.in_progress -= 1
+            self.unary_calls_in_flight -= 1
 
     def ping(self) -> None:
         """Ping the client, to see whether it is alive."""

@@ -62,7 +62,7 @@ class Connection(server.Connection):
             call.deadline = None  # grpc-timeout does not apply
             call.receiver = bridge = self.build_http_bridge(call)
             self.streaming_call_count += 1
-            bridge.begin()
+            bridge.start_http_request()
 
     def _on_data(self, call: server.Call, data: bytes) -> None:
         if isinstance(call.receiver, HTTPBridge):
@@ -97,7 +97,7 @@ class HTTPBridge:
 
     # Receiver methods.
 
-    def begin(self) -> None:
+    def start_http_request(self) -> None:
         """Build the HTTP protocol and pass it the request headers."""
         self._protocol = self._http_factory.buildProtocol(self.getPeer())
         assert self._protocol is not None, "the HTTP factory builds a protocol for every address"

@@ -24,26 +24,26 @@ RequestHandler: TypeAlias = Callable[[Any, bytes], None]
 """Handles a request, given an object that resembles a `twisted.web` request, and the body."""
 
 
-class CacheEntry(NamedTuple):
+class HeaderCacheEntry(NamedTuple):
     """The cached result of parsing and routing a block of request headers."""
 
     body_bytes: int
-    fields: bytes
+    encoded_response_headers: bytes
     """The encoded response headers shared by all requests that match this cache entry."""
-    serve: RequestHandler
+    request_handler: RequestHandler
 
 
 class HeaderCache:
     """A site's parsed request headers, keyed by their bytes and by whether TLS was used."""
 
     def __init__(self) -> None:
-        self._entries: dict[tuple[bytes, bool], CacheEntry] = {}
+        self._entries: dict[tuple[bytes, bool], HeaderCacheEntry] = {}
 
-    def find(self, header_block: bytes, is_secure: bool) -> CacheEntry | None:
+    def find(self, header_block: bytes, is_secure: bool) -> HeaderCacheEntry | None:
         """Return the cached entry for these request headers, if any."""
         return self._entries.get((header_block, is_secure))
 
-    def add(self, header_block: bytes, is_secure: bool, entry: CacheEntry) -> None:
+    def add(self, header_block: bytes, is_secure: bool, entry: HeaderCacheEntry) -> None:
         """Cache an entry for these request headers."""
         if len(self._entries) >= HEADER_CACHE_ENTRIES_MAX:
             self._entries.clear()
@@ -69,17 +69,17 @@ class CachedRequest:
         connection: Sends the response.
 
     Attributes:
-        received: Whether the body is complete.
+        is_fully_received: Whether the body is complete.
         trailing_data: Input that followed the request.
     """
 
-    def __init__(self, entry: CacheEntry, connection: Connection) -> None:
+    def __init__(self, entry: HeaderCacheEntry, connection: Connection) -> None:
         self._cache_entry = entry
         self._connection = connection
         self._response_status = 200
-        self._encoded_response_headers = entry.fields
+        self._encoded_response_headers = entry.encoded_response_headers
         self._response_body = b""
-        self.received = False
+        self.is_fully_received = False
         self._finished_deferred: Deferred[None] | None = None
         self.trailing_data = b""
 
@@ -87,10 +87,10 @@ class CachedRequest:
         """Buffer input, and dispatch the request once its body is complete."""
         self.trailing_data = rest = self.trailing_data + data if self.trailing_data else data
         length = self._cache_entry.body_bytes
-        if not self.received and len(rest) >= length:
-            self.received = True
+        if not self.is_fully_received and len(rest) >= length:
+            self.is_fully_received = True
             self.trailing_data = rest[length:]
-            self._cache_entry.serve(self, rest[:length])
+            self._cache_entry.request_handler(self, rest[:length])
 
     def getClientAddress(self) -> object:
         """Return the client's address."""

@@ -26,8 +26,8 @@ from twistedetcd.protocols.http1.header_cache import (
     FAST_PATH_BODY_BYTES_MAX,
     HEADERS_TERMINATOR,
     CachedRequest,
-    CacheEntry,
     HeaderCache,
+    HeaderCacheEntry,
     RequestHandler,
 )
 from twistedetcd.protocols.http1.websocket import asks_for_websocket
@@ -53,19 +53,19 @@ class BodyReceiver(Protocol):
         """Handle the end of the body."""
 
 
-class BodyPolicy(NamedTuple):
+class RequestBodyPolicy(NamedTuple):
     """
     Selects the requests whose body is read.
 
     Attributes:
-        prefixes: Their path prefixes.
+        path_prefixes: Their path prefixes.
         bytes_max: The size limit of a fully buffered body.
-        is_stream: Returns whether a chunked request for a path is streamed.
+        is_streaming_path: Returns whether a chunked request for a path is streamed.
     """
 
-    prefixes: tuple[bytes, ...] = ()
+    path_prefixes: tuple[bytes, ...] = ()
     bytes_max: int = 0
-    is_stream: Callable[[bytes], bool] = lambda path: False
+    is_streaming_path: Callable[[bytes], bool] = lambda path: False
 
 
 class Request(SiteRequest):
@@ -73,7 +73,7 @@ class Request(SiteRequest):
     A request whose body is counted, and kept only if it is read.  No form is parsed.
 
     Attributes:
-        received: Whether the whole request has arrived.
+        is_fully_received: Whether the whole request has arrived.
         is_streaming: Whether it is dispatched before its body is complete.
         body_bytes: The size of the body so far.
         is_api_call: Whether it is an API call, whose body is read.
@@ -81,7 +81,7 @@ class Request(SiteRequest):
 
     channel: Any
     content: Any
-    received = False
+    is_fully_received = False
     is_streaming = False
     _body_receiver: BodyReceiver | None = None
     _body_slice_timer: IDelayedCall | None = None
@@ -98,19 +98,19 @@ class Request(SiteRequest):
 
     def gotLength(self, length: int | None) -> None:
         self.content = BytesIO()
-        bodies = self.channel.site.bodies
+        bodies = self.channel.site.body_policy
         path = unquote_to_bytes(_to_origin_form(self.channel.request_line[1]).partition(b"?")[0])
-        self.is_api_call = bodies.bytes_max > 0 and path.startswith(bodies.prefixes)
+        self.is_api_call = bodies.bytes_max > 0 and path.startswith(bodies.path_prefixes)
         self._body_bytes_max = bodies.bytes_max if self.is_api_call else IGNORED_BODY_BYTES_MAX
         if self.is_api_call:
-            self._is_message_stream = bodies.is_stream(path)
+            self._is_message_stream = bodies.is_streaming_path(path)
             self.is_streaming = (
                 self._is_message_stream if length is None else length == 0 and asks_for_websocket(self)
             )
         if length is not None and length > self._body_bytes_max:
             self._reject_oversized_body()
 
-    def begin(self, command: bytes, path: bytes, version: bytes) -> None:
+    def dispatch_before_body(self, command: bytes, path: bytes, version: bytes) -> None:
         """Dispatch the request before its body has arrived."""
         self.setHeader(b"Connection", b"close")  # the response may end before the request does
         super().requestReceived(command, _to_origin_form(path), version)
@@ -118,10 +118,10 @@ class Request(SiteRequest):
     def deliver_body(self, receiver: BodyReceiver) -> None:
         """Deliver the body to ``receiver``: a single message at once, a stream of messages in slices."""
         self._body_receiver = receiver
-        if self.received and self._is_message_stream:
+        if self.is_fully_received and self._is_message_stream:
             self._undelivered_body += self.content.read()
             self._deliver_body_slice(receiver)
-        elif self.received:
+        elif self.is_fully_received:
             receiver.data_received(self.content.read())
             receiver.half_closed()
 
@@ -136,7 +136,7 @@ class Request(SiteRequest):
                 for value in values
                 if name not in _PER_RESPONSE_HEADERS
             ]
-            self.channel.cache_headers(CacheEntry(self.body_bytes, b"".join(fields), serve))
+            self.channel.cache_headers(HeaderCacheEntry(self.body_bytes, b"".join(fields), serve))
 
     def handleContentChunk(self, data: bytes) -> None:
         if self.finished or self._is_refused:
@@ -170,7 +170,7 @@ class Request(SiteRequest):
                 self._body_slice_timer = self.channel.site.clock.callLater(
                     0, self._deliver_body_slice, receiver
                 )
-            elif self.received:
+            elif self.is_fully_received:
                 receiver.half_closed()
         except BaseException:
             self.channel.loseConnection()
@@ -180,7 +180,7 @@ class Request(SiteRequest):
     def requestReceived(self, command: bytes, path: bytes, version: bytes) -> None:
         if self._is_refused:
             return
-        self.received = True
+        self.is_fully_received = True
         if self._body_receiver is not None:
             if self._body_slice_timer is None:
                 self._body_receiver.half_closed()
@@ -213,7 +213,7 @@ class Request(SiteRequest):
 
     def pauseProducing(self) -> None:
         """Stop reading the body; data that was already read is still delivered."""
-        self._paused_by_application = self.is_streaming and not self.received
+        self._paused_by_application = self.is_streaming and not self.is_fully_received
         self._pause_or_resume_reading()
 
     def resumeProducing(self) -> None:
@@ -222,13 +222,17 @@ class Request(SiteRequest):
         self._pause_or_resume_reading()
 
     @property
-    def paused(self) -> bool:
+    def is_reading_paused(self) -> bool:
         """Whether reading the body is paused."""
         return self._paused_by_application or self._body_slice_timer is not None
 
     def _pause_or_resume_reading(self) -> None:
-        if self.paused != self._is_transport_paused and not self.finished and self.channel is not None:
-            self._is_transport_paused = self.paused
+        if (
+            self.is_reading_paused != self._is_transport_paused
+            and not self.finished
+            and self.channel is not None
+        ):
+            self._is_transport_paused = self.is_reading_paused
             self.channel.pause_or_resume_reading()
 
     def setHeader(self, name: Any, value: Any) -> None:
@@ -306,8 +310,8 @@ class Channel(HTTPChannel):
     def _has_request_in_flight(self) -> bool:
         """Whether a request has been received completely and its response has not ended."""
         if self._cached_request is not None:
-            return self._cached_request.received
-        return bool(self.requests) and self.requests[0].received
+            return self._cached_request.is_fully_received
+        return bool(self.requests) and self.requests[0].is_fully_received
 
     def _must_buffer_input(self) -> bool:
         """Whether further HTTP input must stay buffered instead of being parsed."""
@@ -381,7 +385,7 @@ class Channel(HTTPChannel):
             raise
         self._schedule_pipelined_input()
 
-    def cache_headers(self, entry: CacheEntry) -> None:
+    def cache_headers(self, entry: HeaderCacheEntry) -> None:
         """Cache the current request's headers, unless other input arrived with the request."""
         is_only_input = self._bytes_fed_to_parser == len(self._header_block) + entry.body_bytes
         if is_only_input and self.persistent and entry.body_bytes <= FAST_PATH_BODY_BYTES_MAX:
@@ -411,14 +415,14 @@ class Channel(HTTPChannel):
             if self.length == 0:
                 self._is_websocket = True
                 self.length = None  # all that follows is for the request
-            request.begin(*self.request_line)
+            request.dispatch_before_body(*self.request_line)
 
     def rawDataReceived(self, data: bytes) -> None:
         request = self.requests[0] if self.requests else None
         if self._is_websocket:
             if request is not None:
                 request.handleContentChunk(data)
-        elif request is None or not (request.is_streaming and request.received):
+        elif request is None or not (request.is_streaming and request.is_fully_received):
             super().rawDataReceived(data)  # input after a streaming request is discarded
 
     def allContentReceived(self) -> None:
@@ -444,7 +448,9 @@ class Channel(HTTPChannel):
         if self.transport.disconnecting:
             return
         if self.requests and self.requests[0].is_streaming:
-            pause = self._is_send_buffer_full or bool(self._pipelined_input) or self.requests[0].paused
+            pause = (
+                self._is_send_buffer_full or bool(self._pipelined_input) or self.requests[0].is_reading_paused
+            )
         elif self._has_request_in_flight():
             pause = (
                 len(self._pipelined_input) > PIPELINED_BYTES_MAX
@@ -461,7 +467,7 @@ class Channel(HTTPChannel):
         that it was waiting for goes to another client.
         """
         request = self.requests[0] if self.requests else None
-        if request is not None and request.received and not request.is_api_call:
+        if request is not None and request.is_fully_received and not request.is_api_call:
             self.persistent = False
         elif request is None and self._cached_request is None:
             self.loseConnection()
@@ -472,7 +478,7 @@ class Channel(HTTPChannel):
         """Do nothing; the server never half-closes."""
 
 
-class BoundedSite(Site):
+class BodyLimitingSite(Site):
     """
     A site that limits the memory used by request bodies.
 
@@ -489,10 +495,10 @@ class BoundedSite(Site):
     protocol = Channel  # type: ignore[assignment]
     requestFactory = Request
 
-    def __init__(self, root: Resource, clock: IReactorTime, bodies: BodyPolicy | None = None) -> None:
+    def __init__(self, root: Resource, clock: IReactorTime, bodies: RequestBodyPolicy | None = None) -> None:
         super().__init__(root, reactor=clock)
         self.clock = clock
-        self.bodies = bodies or BodyPolicy()
+        self.body_policy = bodies or RequestBodyPolicy()
         self.buffered_body_bytes = 0
         self.header_cache = HeaderCache()
 

@@ -26,7 +26,7 @@ def _header_has_token(request: Any, name: bytes, token: bytes) -> bool:
     return any(token == value.strip().lower() for values in lists for value in values.split(b","))
 
 
-class HandshakeError(Exception):
+class WebSocketHandshakeError(Exception):
     """A client's WebSocket handshake is invalid."""
 
 
@@ -38,14 +38,14 @@ class WebSocket:
     status and headers are discarded.
 
     Args:
-        request: The upgrade request, from a `twistedetcd.protocols.http1.site.BoundedSite`.
+        request: The upgrade request, from a `twistedetcd.protocols.http1.site.BodyLimitingSite`.
         subprotocols: The subprotocols that the server accepts.
 
     Attributes:
         requestHeaders: Initially empty; the application fills it in from the handshake.
 
     Raises:
-        HandshakeError: The handshake is invalid; the caller must still respond to the request.
+        WebSocketHandshakeError: The handshake is invalid; the caller must still respond to the request.
     """
 
     method = b"POST"
@@ -68,7 +68,7 @@ class WebSocket:
     def _handshake(self, subprotocols: tuple[str, ...]) -> Connection:
         request = self._request
         if request.method != b"GET":
-            raise HandshakeError("a WebSocket handshake must use GET")
+            raise WebSocketHandshakeError("a WebSocket handshake must use GET")
         headers = [
             (name, value) for name, values in request.requestHeaders.getAllRawHeaders() for value in values
         ]
@@ -76,7 +76,7 @@ class WebSocket:
         try:
             handshake.initiate_upgrade_connection(headers, request.uri)
         except (ProtocolError, RemoteProtocolError, ValueError) as error:
-            raise HandshakeError(str(error)) from error
+            raise WebSocketHandshakeError(str(error)) from error
         [upgrade_request] = cast("list[Request]", list(handshake.events()))
         chosen = next((name for name in upgrade_request.subprotocols if name in subprotocols), None)
         request.startedWriting = 1  # wsproto generates the response headers

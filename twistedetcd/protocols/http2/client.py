@@ -12,7 +12,7 @@ from twistedetcd.protocols.http2.control import BaseConnection
 from twistedetcd.protocols.http2.floods import EMPTY_FRAME_LIMIT
 from twistedetcd.protocols.http2.framing import (
     CACHED_HEADER_BLOCKS_MAX,
-    CONNECTION_WINDOW,
+    CONNECTION_RECEIVE_WINDOW,
     DATA,
     DEFAULT_WINDOW,
     END_STREAM,
@@ -22,7 +22,7 @@ from twistedetcd.protocols.http2.framing import (
     RST_STREAM,
     SETTING_STRUCT,
     SETTINGS,
-    STREAM_WINDOW,
+    STREAM_RECEIVE_WINDOW,
     STREAMS_MAX,
     WINDOW_MAX,
     WINDOW_UPDATE,
@@ -34,7 +34,7 @@ from twistedetcd.protocols.http2.framing import (
     StreamFaultError,
     frame,
     strip_padding,
-    unpack_header,
+    unpack_frame_header,
 )
 from twistedetcd.protocols.http2.hpack import Decoder, HeaderBlockError, HeaderListTooLargeError
 from twistedetcd.protocols.http2.sending import BYTES_PER_TURN_MAX
@@ -64,7 +64,7 @@ class ClientConnection(BaseConnection):
     The client-side state of one HTTP/2 connection.
 
     Each stream produces these `EventKind` events: OPENED, with the response headers; DATA, which the caller
-    acknowledges with ``consumed``; and ENDED, with the trailers, or the headers if there are no trailers.
+    acknowledges with ``acknowledge_data``; and ENDED, with the trailers, or the headers if there are none.
     RESET with REFUSED_STREAM means that the server did not process the stream.
 
     Attributes:
@@ -80,9 +80,9 @@ class ClientConnection(BaseConnection):
         self._hpack_decoder = Decoder()
         self._header_cache: dict[bytes, HeaderFields] = {}
         settings = SETTING_STRUCT.pack(2, 0) + SETTING_STRUCT.pack(
-            4, STREAM_WINDOW
+            4, STREAM_RECEIVE_WINDOW
         )  # no ENABLE_PUSH; INITIAL_WINDOW_SIZE
-        increment = (CONNECTION_WINDOW - DEFAULT_WINDOW).to_bytes(4, "big")
+        increment = (CONNECTION_RECEIVE_WINDOW - DEFAULT_WINDOW).to_bytes(4, "big")
         self.out += [PREFACE, frame(SETTINGS, 0, 0, settings), frame(WINDOW_UPDATE, 0, 0, increment)]
 
     @property
@@ -139,7 +139,7 @@ class ClientConnection(BaseConnection):
         if self._awaiting_settings:
             self._check_preface(data)
         while end - at >= 9:
-            high, low, kind, flags, stream_id = unpack_header(data, at)
+            high, low, kind, flags, stream_id = unpack_frame_header(data, at)
             length = high << 8 | low
             if length > FRAME_BYTES_MAX:
                 raise ConnectionFaultError(
@@ -181,13 +181,13 @@ class ClientConnection(BaseConnection):
         if stream.receive_window < 0:
             raise StreamFaultError(stream_id, ErrorCode.FLOW_CONTROL_ERROR, "DATA exceeds the stream window")
         data = strip_padding(payload) if flags & PADDED else payload
-        self.consumed(stream, length - len(data))
+        self.acknowledge_data(stream, length - len(data))
         if data:
             events.append((EventKind.DATA, stream, data))
         if flags & END_STREAM:
             self._on_response_ended(stream, stream.response_headers, events)
         elif not data:
-            self._flood_token_buckets.spend(EMPTY_FRAME_LIMIT, self._last_received_at)
+            self._flood_token_buckets.spend_tokens(EMPTY_FRAME_LIMIT, self._last_received_at)
 
     def _on_headers(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         self._check_stream_not_idle(stream_id, "HEADERS")

@@ -17,7 +17,7 @@ from twistedetcd.protocols.http2.floods import (
 )
 from twistedetcd.protocols.http2.framing import (
     ACK,
-    CONNECTION_WINDOW,
+    CONNECTION_RECEIVE_WINDOW,
     CONTINUATION,
     CONTINUATIONS_MAX,
     CONTROL_REPLIES_MAX,
@@ -33,7 +33,7 @@ from twistedetcd.protocols.http2.framing import (
     RST_STREAM,
     SETTING_STRUCT,
     SETTINGS,
-    STREAM_WINDOW,
+    STREAM_RECEIVE_WINDOW,
     WINDOW_MAX,
     WINDOW_UPDATE,
     ConnectionFaultError,
@@ -89,14 +89,14 @@ class BaseConnection(FrameSender):
         "_unsent_control_reply_count",
         "_window_update_count",
         "closed",
-        "fault",
+        "connection_error",
     )  # fmt: skip
 
     def __init__(self, streams_max: int, pings: PingStrikes | None) -> None:
         super().__init__(streams_max)
         self.closed = False
         """Whether a connection error occurred, after which input is ignored."""
-        self.fault: ConnectionFaultError | None = None
+        self.connection_error: ConnectionFaultError | None = None
         """The peer's protocol error that terminated the connection."""
         self._input_buffer = b""
         self._partial_header_block: tuple[int, int, list[bytes]] | None = (
@@ -161,7 +161,7 @@ class BaseConnection(FrameSender):
         if kind <= CONTINUATION:
             getattr(self, _FRAME_HANDLERS[kind])(flags, stream_id, payload, events)
         else:  # RFC 9113, 5.5: unknown types are ignored
-            self._flood_token_buckets.spend(NO_OP_FRAME_LIMIT, self._last_received_at)
+            self._flood_token_buckets.spend_tokens(NO_OP_FRAME_LIMIT, self._last_received_at)
 
     def _on_headers(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if stream_id & 1 == 0:
@@ -202,7 +202,7 @@ class BaseConnection(FrameSender):
             )  # an idle stream cannot be reset (6.4)
             raise StreamFaultError(stream_id, ErrorCode.FRAME_SIZE_ERROR, "invalid PRIORITY size")
         self._check_priority_dependency(stream_id, payload)
-        self._flood_token_buckets.spend(PRIORITY_FRAME_LIMIT, self._last_received_at)
+        self._flood_token_buckets.spend_tokens(PRIORITY_FRAME_LIMIT, self._last_received_at)
 
     @staticmethod
     def _check_priority_dependency(stream_id: int, priority: bytes) -> None:
@@ -217,7 +217,7 @@ class BaseConnection(FrameSender):
         stream = self._remove_stream(stream_id)
         if stream is not None:  # a reset may follow a complete response (RFC 9113, 8.1)
             if not stream.headers_sent:  # only on a server: a client's stream starts by sending HEADERS
-                self._flood_token_buckets.spend(STREAM_RESET_LIMIT, self._last_received_at)
+                self._flood_token_buckets.spend_tokens(STREAM_RESET_LIMIT, self._last_received_at)
             events.append((EventKind.RESET, stream, int.from_bytes(payload, "big")))
 
     def _on_push_promise(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
@@ -236,10 +236,10 @@ class BaseConnection(FrameSender):
         if flags & ACK:
             if self._awaiting_settings:
                 raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "the first SETTINGS frame is an ACK")
-            self._flood_token_buckets.spend(NO_OP_FRAME_LIMIT, self._last_received_at)
+            self._flood_token_buckets.spend_tokens(NO_OP_FRAME_LIMIT, self._last_received_at)
             return
         self._awaiting_settings = False
-        self._flood_token_buckets.spend(SETTINGS_FRAME_LIMIT, self._last_received_at)
+        self._flood_token_buckets.spend_tokens(SETTINGS_FRAME_LIMIT, self._last_received_at)
         initial_window = self._peer_initial_window
         for name, value in SETTING_STRUCT.iter_unpack(payload):
             if name == 4:  # INITIAL_WINDOW_SIZE, also for streams already open (RFC 9113, 6.9.2)
@@ -273,7 +273,7 @@ class BaseConnection(FrameSender):
             raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "invalid PING size")
         if flags & ACK:
             if not self._pings_unanswered:
-                self._flood_token_buckets.spend(NO_OP_FRAME_LIMIT, self._last_received_at)
+                self._flood_token_buckets.spend_tokens(NO_OP_FRAME_LIMIT, self._last_received_at)
                 return
             self._pings_unanswered -= 1
             if payload == DRAIN_PING_PAYLOAD:
@@ -290,7 +290,7 @@ class BaseConnection(FrameSender):
             raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "GOAWAY frame must use stream 0")
         if len(payload) < 8:
             raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "invalid GOAWAY size")
-        self._flood_token_buckets.spend(NO_OP_FRAME_LIMIT, self._last_received_at)
+        self._flood_token_buckets.spend_tokens(NO_OP_FRAME_LIMIT, self._last_received_at)
 
     def _on_window_update(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) != 4:
@@ -342,7 +342,7 @@ class BaseConnection(FrameSender):
         self._tiny_window_update_count += 1
         sent = self._granted_window_bytes - self.send_window
         if self._tiny_window_update_count > sent // BYTES_PER_FREE_TINY_UPDATE:
-            self._flood_token_buckets.spend(TINY_UPDATE_LIMIT, self._last_received_at)
+            self._flood_token_buckets.spend_tokens(TINY_UPDATE_LIMIT, self._last_received_at)
 
     # Outgoing frames.
 
@@ -351,19 +351,19 @@ class BaseConnection(FrameSender):
         if self._has_send_window_grown:
             self._has_send_window_grown = False
             self._resume_blocked_streams(events)
-        if self._bytes_since_window_update > CONNECTION_WINDOW // 2:
-            if self._bytes_since_window_update > CONNECTION_WINDOW:
+        if self._bytes_since_window_update > CONNECTION_RECEIVE_WINDOW // 2:
+            if self._bytes_since_window_update > CONNECTION_RECEIVE_WINDOW:
                 raise ConnectionFaultError(
                     ErrorCode.FLOW_CONTROL_ERROR, "connection window overrun by a DATA frame"
                 )
             self.out.append(frame(WINDOW_UPDATE, 0, 0, self._bytes_since_window_update.to_bytes(4, "big")))
             self._bytes_since_window_update = 0
 
-    def consumed(self, stream: Stream, length: int) -> None:
+    def acknowledge_data(self, stream: Stream, length: int) -> None:
         """Return ``length`` bytes that the caller has processed to the stream's receive window."""
         stream.unconsumed_bytes += length
         if (
-            stream.unconsumed_bytes >= STREAM_WINDOW // 2
+            stream.unconsumed_bytes >= STREAM_RECEIVE_WINDOW // 2
             and not stream.remote_closed
             and stream.id in self.streams
         ):
@@ -381,7 +381,7 @@ class BaseConnection(FrameSender):
 
     def _fail_stream(self, fault: StreamFaultError, events: list[Event]) -> None:
         limit = REFUSED_STREAM_LIMIT if fault.code is ErrorCode.REFUSED_STREAM else STREAM_ERROR_LIMIT
-        self._flood_token_buckets.spend(limit, self._last_received_at, fault.cost)
+        self._flood_token_buckets.spend_tokens(limit, self._last_received_at, fault.cost)
         self.out.append(frame(RST_STREAM, 0, fault.stream_id, int(fault.code).to_bytes(4, "big")))
         self._count_control_reply()
         stream = self._remove_stream(fault.stream_id)
@@ -429,7 +429,7 @@ class BaseConnection(FrameSender):
         """Queue a GOAWAY frame for a connection error, and discard all streams and buffered input."""
         self._input_buffer, self._partial_header_block = b"", None
         self.closed = True
-        self.fault = fault
+        self.connection_error = fault
         self.streams.clear()
         self._ready_streams.clear()
         self.out.append(

@@ -12,7 +12,7 @@ _CONNECTION_SPECIFIC_HEADERS = frozenset(
     (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade")
 )
 _CACHED_NAME_LISTS_MAX = 256
-_CACHEABLE_NAMES_MAX = 64  # longer lists of header names are not cached
+_CACHED_NAME_LIST_LENGTH_MAX = 64  # longer lists of header names are not cached
 _CONTENT_LENGTH_DIGITS_MAX = 18
 
 # Visible ASCII without capitals and without the colon.
@@ -25,7 +25,7 @@ def find_request_headers_error(headers: list[Header]) -> str | None:
     names = tuple([name for name, _ in headers])
     problem = (
         _find_name_list_error(names)
-        if len(names) <= _CACHEABLE_NAMES_MAX
+        if len(names) <= _CACHED_NAME_LIST_LENGTH_MAX
         else _find_name_list_error.__wrapped__(names)
     )
     return problem or _find_header_values_error(headers) or _find_content_length_error(headers)

@@ -17,12 +17,12 @@ class FloodRateLimit(NamedTuple):
     The parameters of a token bucket.
 
     Attributes:
-        activity: The limited activity, as named in the GOAWAY frame.
+        event_description: The limited activity, as named in the GOAWAY frame.
         burst: The bucket's capacity.
         per_second: The refill rate.
     """
 
-    activity: str
+    event_description: str
     burst: int
     per_second: float
 
@@ -41,7 +41,7 @@ PRIORITY_FRAME_LIMIT = FloodRateLimit("PRIORITY frames", 1000, 100)  # CVE-2019-
 NO_OP_FRAME_LIMIT = FloodRateLimit("no-op frames", 1000, 100)  # unknown types, GOAWAY, unsolicited ACKs
 TINY_UPDATE_LIMIT = FloodRateLimit("tiny window updates", 1000, 100)  # data dribble, CVE-2019-9511
 
-OVERSIZED_HEADERS_COST = 10
+OVERSIZED_HEADERS_TOKEN_COST = 10
 """Tokens taken from `STREAM_ERROR_LIMIT` for an oversized header list, which must be decoded anyway."""
 TINY_UPDATE_THRESHOLD_BYTES = 64
 """A smaller WINDOW_UPDATE counts against `TINY_UPDATE_LIMIT` if data is waiting for that window."""
@@ -54,20 +54,20 @@ WINDOW_UPDATE_ALLOWANCE = 10_000
 class TokenBuckets:
     """The token buckets of one connection, created on first use."""
 
-    __slots__ = ("_tokens",)
+    __slots__ = ("_tokens_by_event",)
 
     def __init__(self) -> None:
-        self._tokens: dict[str, tuple[float, float]] = {}  # tokens, and when they were counted
+        self._tokens_by_event: dict[str, tuple[float, float]] = {}  # tokens, and when they were counted
 
-    def spend(self, limit: FloodRateLimit, now: float, cost: int = 1) -> None:
+    def spend_tokens(self, limit: FloodRateLimit, now: float, cost: int = 1) -> None:
         """
         Take tokens out of a bucket.
 
         Raises:
             ConnectionFaultError: The bucket has too few tokens.
         """
-        tokens, at = self._tokens.get(limit.activity, (limit.burst, now))
+        tokens, at = self._tokens_by_event.get(limit.event_description, (limit.burst, now))
         tokens = min(limit.burst, tokens + (now - at) * limit.per_second) - cost
         if tokens < 0:
-            raise ConnectionFaultError(ErrorCode.ENHANCE_YOUR_CALM, f"too many {limit.activity}")
-        self._tokens[limit.activity] = tokens, now
+            raise ConnectionFaultError(ErrorCode.ENHANCE_YOUR_CALM, f"too many {limit.event_description}")
+        self._tokens_by_event[limit.event_description] = tokens, now

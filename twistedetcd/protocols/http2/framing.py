@@ -10,8 +10,8 @@ from typing import Any
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 FRAME_BYTES_MAX = 16384  # SETTINGS_MAX_FRAME_SIZE, left at its default in both directions
-STREAM_WINDOW = 1 << 20  # receive window of each stream
-CONNECTION_WINDOW = 1 << 24  # receive window of the connection
+STREAM_RECEIVE_WINDOW = 1 << 20  # receive window of each stream
+CONNECTION_RECEIVE_WINDOW = 1 << 24  # receive window of the connection
 HEADER_LIST_BYTES_MAX = 65536
 HEADER_BLOCK_BYTES_MAX = 65536  # encoded, over all CONTINUATION frames
 CONTINUATIONS_MAX = 16
@@ -22,7 +22,7 @@ INCOMPLETE_INPUT_SECONDS_MAX = 30.0  # for one frame, one header block, or the c
 CONTROL_REPLIES_MAX = 1000  # PING and SETTINGS acknowledgements not yet written
 STREAMS_MAX = 100_000  # on one connection, also when no limit was announced
 QUEUED_RESPONSE_BYTES_MAX = 48 * 1024 * 1024  # queued response bytes above which new streams are refused
-QUEUE_OVERHEAD_BYTES = 1024  # memory charged for each blocked stream, in addition to its data
+SEND_QUEUE_OVERHEAD_BYTES = 1024  # memory charged for each blocked stream, in addition to its data
 DEFAULT_WINDOW = 65535
 HPACK_TABLE_BYTES = 4096  # SETTINGS_HEADER_TABLE_SIZE, left at its default by us
 WINDOW_MAX = 2**31 - 1
@@ -36,8 +36,8 @@ PADDED = 0x8
 PRIORITY_FLAG = 0x20
 
 _FRAME_HEADER_STRUCT = Struct(">HBBBL")  # length's upper 16 bits, its lower 8, type, flags, stream id
-unpack_header = _FRAME_HEADER_STRUCT.unpack_from
-pack_header = _FRAME_HEADER_STRUCT.pack
+unpack_frame_header = _FRAME_HEADER_STRUCT.unpack_from
+pack_frame_header = _FRAME_HEADER_STRUCT.pack
 pack_stream_id = Struct(">L").pack
 SETTING_STRUCT = Struct(">HL")
 
@@ -80,12 +80,12 @@ class StreamFaultError(Exception):
 def frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") -> bytes:
     """Encode one frame."""
     length = len(payload)
-    return pack_header(length >> 8, length & 0xFF, kind, flags, stream_id) + payload
+    return pack_frame_header(length >> 8, length & 0xFF, kind, flags, stream_id) + payload
 
 
 def data_header_prefix(length: int) -> bytes:
     """Return a DATA frame's header without the trailing stream ID."""
-    return pack_header(length >> 8, length & 0xFF, DATA, 0, 0)[:5]
+    return pack_frame_header(length >> 8, length & 0xFF, DATA, 0, 0)[:5]
 
 
 class EventKind(IntEnum):
@@ -98,7 +98,7 @@ class EventKind(IntEnum):
 
     OPENED = 0  # a new stream; argument: None
     WHOLE = 1  # the request is complete, and came in one frame; argument: the body
-    DATA = 2  # part of a body; argument: the bytes, to be acknowledged with `consumed`
+    DATA = 2  # part of a body; argument: the bytes, to be acknowledged with `acknowledge_data`
     ENDED = 3  # the request is complete; argument: None
     RESET = 4  # the peer cancelled the stream or caused a stream error; argument: the error code
     WRITABLE = 5  # the stream's send queue has drained; argument: None
@@ -170,7 +170,7 @@ class Stream:
     per_call_header_value: Any = None
     headers_sent = False
     uses_backpressure = False
-    receive_window = STREAM_WINDOW
+    receive_window = STREAM_RECEIVE_WINDOW
     unconsumed_bytes = 0
     queue: SendQueue | None = None
 
@@ -187,7 +187,7 @@ class ResponseTemplate:
     def __init__(self, head: bytes, trailers: bytes) -> None:
         self.head = head
         self.trailers = trailers
-        self.start = frame(HEADERS, END_HEADERS, 0, head)[:5]
+        self.headers_frame_prefix = frame(HEADERS, END_HEADERS, 0, head)[:5]
         self.trailers_frame_prefix = frame(HEADERS, END_HEADERS | END_STREAM, 0, trailers)[:5]
         self.prefixes_by_body_length = [
             self.headers_and_data_prefix(length) for length in range(PRECOMPUTED_DATA_HEADER_COUNT)

@@ -17,7 +17,7 @@ Header = tuple[bytes, bytes]
 _STATIC_TABLE: tuple[Header, ...] = ((b"", b""), *HeaderTable.STATIC_TABLE)
 _STATIC_INDEX_BY_HEADER = {header: index for index, header in enumerate(_STATIC_TABLE) if index}
 _LAST_STATIC_INDEX = len(_STATIC_TABLE) - 1
-_FIRST_DYNAMIC_OCTET = 0x80 | (_LAST_STATIC_INDEX + 1)  # an indexed field, the newest in the dynamic table
+_NEWEST_ENTRY_OCTET = 0x80 | (_LAST_STATIC_INDEX + 1)  # an indexed field, the newest in the dynamic table
 _ENTRY_OVERHEAD = 32  # RFC 7541, 4.1
 _STATIC_ENTRY_BYTES_MAX = max(len(name) + len(value) for name, value in _STATIC_TABLE)
 _INTEGER_OCTETS_MAX = 5  # enough for 2**31; a longer encoding is an attack or a bug (RFC 7541, 5.1)
@@ -69,10 +69,10 @@ class Decoder:
                 octet = block[at]
                 at += 1
                 if octet > 0x80:  # indexed field: static, dynamic, or with a multi-octet index
-                    if octet < _FIRST_DYNAMIC_OCTET:
+                    if octet < _NEWEST_ENTRY_OCTET:
                         headers.append(_STATIC_TABLE[octet & 0x7F])
                     elif octet < 0xFF:
-                        headers.append(table[_FIRST_DYNAMIC_OCTET - 1 - octet])
+                        headers.append(table[_NEWEST_ENTRY_OCTET - 1 - octet])
                     else:
                         index, at = self._decode_integer(block, at, 0x7F)
                         headers.append(table[_LAST_STATIC_INDEX - index])

@@ -79,7 +79,7 @@ class PingStrikes:
 class KeepaliveAction(Enum):
     """The action that the keepalive policy requires."""
 
-    KEEP = "do nothing"
+    KEEP_OPEN = "do nothing"
     PING = "send a keepalive ping"
     DRAIN = "refuse new calls and close after the last one"
     ABORT = "close immediately"
@@ -153,7 +153,7 @@ class ConnectionLifetime:
                 and now >= self._max_age_deadline + grace
             ):
                 return KeepaliveAction.ABORT
-            return KeepaliveAction.KEEP
+            return KeepaliveAction.KEEP_OPEN
         idle = (
             policy.idle_seconds is not None
             and self._idle_since is not None
@@ -162,4 +162,4 @@ class ConnectionLifetime:
         if old or idle:
             self._is_draining = True
             return KeepaliveAction.DRAIN
-        return KeepaliveAction.KEEP
+        return KeepaliveAction.KEEP_OPEN

@@ -15,7 +15,7 @@ from twistedetcd.protocols.http2.fields import (
     find_header_value_error,
     find_request_headers_error,
 )
-from twistedetcd.protocols.http2.floods import OVERSIZED_HEADERS_COST
+from twistedetcd.protocols.http2.floods import OVERSIZED_HEADERS_TOKEN_COST
 from twistedetcd.protocols.http2.framing import (
     CACHED_BLOCK_FIELDS_MAX,
     CACHED_HEADER_BLOCKS_MAX,
@@ -29,7 +29,7 @@ from twistedetcd.protocols.http2.hpack import Decoder, Header, HeaderBlockError,
 
 HeaderListParser = Callable[[list[Header]], Any]
 PerCallHeaderParser = Callable[[bytes], Any]
-PerCallValues = tuple[int | None, Any]
+PerCallHeaderValues = tuple[int | None, Any]
 """A request's content-length and the interpreted value of its varying header."""
 
 
@@ -51,8 +51,8 @@ class RequestHeaderReader:
     ) -> None:
         self.requests_by_block: dict[bytes, Any] = {}
         """Cached requests, by encoded header block."""
-        self.per_call_values_by_block: dict[bytes, PerCallValues] = {}
-        """The `PerCallValues` of each cached block that has one."""
+        self.per_call_values_by_block: dict[bytes, PerCallHeaderValues] = {}
+        """The `PerCallHeaderValues` of each cached block that has one."""
         self._cached_block_bytes = 0
         self._last_header_fields: list[Header] | None = None
         self._last_request: tuple[Any, int | None] = (None, None)
@@ -63,16 +63,16 @@ class RequestHeaderReader:
         self._per_call_header_name = varying
         self._parse_per_call_header = interpret_varying
 
-    def request(self, stream_id: int, block: bytes) -> tuple[Any, PerCallValues | None]:
+    def request_for_block(self, stream_id: int, block: bytes) -> tuple[Any, PerCallHeaderValues | None]:
         """Return the parsed request for an HPACK header block, decoding the block on a cache miss."""
         request = self.requests_by_block.get(block)
         return (
-            self.read(stream_id, block)
+            self.parse_uncached_block(stream_id, block)
             if request is None
             else (request, self.per_call_values_by_block.get(block))
         )
 
-    def read(self, stream_id: int, block: bytes) -> tuple[Any, PerCallValues | None]:
+    def parse_uncached_block(self, stream_id: int, block: bytes) -> tuple[Any, PerCallHeaderValues | None]:
         """
         Decode and validate an HPACK header block that is not cached.
 
@@ -148,7 +148,7 @@ class RequestHeaderReader:
             raise ConnectionFaultError(ErrorCode.COMPRESSION_ERROR, str(error)) from error
         except HeaderListTooLargeError as error:
             raise StreamFaultError(
-                stream_id, ErrorCode.ENHANCE_YOUR_CALM, str(error), OVERSIZED_HEADERS_COST
+                stream_id, ErrorCode.ENHANCE_YOUR_CALM, str(error), OVERSIZED_HEADERS_TOKEN_COST
             ) from error
         finally:
             if (
@@ -156,7 +156,7 @@ class RequestHeaderReader:
             ):  # the same octets would now mean something else
                 self._clear_block_cache()
 
-    def _cache_request_by_block(self, block: bytes, request: Any, extra: PerCallValues | None) -> None:
+    def _cache_request_by_block(self, block: bytes, request: Any, extra: PerCallHeaderValues | None) -> None:
         self._cached_block_bytes += len(block)
         if (
             len(self.requests_by_block) == CACHED_HEADER_BLOCKS_MAX

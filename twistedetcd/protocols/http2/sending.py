@@ -19,9 +19,9 @@ from twistedetcd.protocols.http2.framing import (
     FRAME_BYTES_MAX,
     HEADERS,
     PRECOMPUTED_DATA_HEADER_COUNT,
-    QUEUE_OVERHEAD_BYTES,
     QUEUED_RESPONSE_BYTES_MAX,
     RST_STREAM,
+    SEND_QUEUE_OVERHEAD_BYTES,
     ErrorCode,
     Event,
     EventKind,
@@ -30,7 +30,7 @@ from twistedetcd.protocols.http2.framing import (
     Stream,
     data_header_prefix,
     frame,
-    pack_header,
+    pack_frame_header,
     pack_stream_id,
 )
 
@@ -124,13 +124,13 @@ class FrameSender:
                 self.send_window -= size
                 self.output_body_bytes += size
                 self.has_sent_since_ping = True
-                self.out += (pack_header(size >> 8, size & 0xFF, DATA, 0, stream.id), parts[0])
+                self.out += (pack_frame_header(size >> 8, size & 0xFF, DATA, 0, stream.id), parts[0])
                 return 0
         for part in parts:
             if part:
                 if queue is None:
                     queue = stream.queue = SendQueue()
-                    self._update_queued_bytes(QUEUE_OVERHEAD_BYTES)
+                    self._update_queued_bytes(SEND_QUEUE_OVERHEAD_BYTES)
                 queue.parts.append(part)
                 queue.bytes += len(part)
                 self._update_queued_bytes(len(part), stream.uses_backpressure)
@@ -171,7 +171,7 @@ class FrameSender:
             head_and_data = response.headers_and_data_prefix(length)
             self.output_body_bytes += length
         self.out += (
-            response.start,
+            response.headers_frame_prefix,
             stream_id,
             head_and_data,
             stream_id,
@@ -268,7 +268,7 @@ class FrameSender:
         if not queue.parts:
             stream.queue = None
             self._ready_streams.pop(stream.id, None)
-            self._update_queued_bytes(-QUEUE_OVERHEAD_BYTES)
+            self._update_queued_bytes(-SEND_QUEUE_OVERHEAD_BYTES)
             if queue.trailers is not None:
                 self.send_headers(stream, queue.trailers, end=True)
 
@@ -295,7 +295,7 @@ class FrameSender:
         stream = self.streams.pop(stream_id, None)
         if stream is not None and stream.queue is not None:
             self._update_queued_bytes(-stream.queue.bytes, stream.uses_backpressure)
-            self._update_queued_bytes(-QUEUE_OVERHEAD_BYTES)
+            self._update_queued_bytes(-SEND_QUEUE_OVERHEAD_BYTES)
             stream.queue = None
             self._ready_streams.pop(stream_id, None)
         return stream

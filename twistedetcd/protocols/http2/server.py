@@ -11,7 +11,7 @@ from twistedetcd.protocols.http2.control import BaseConnection
 from twistedetcd.protocols.http2.fields import find_trailers_error
 from twistedetcd.protocols.http2.floods import EMPTY_FRAME_LIMIT
 from twistedetcd.protocols.http2.framing import (
-    CONNECTION_WINDOW,
+    CONNECTION_RECEIVE_WINDOW,
     DATA,
     DEFAULT_WINDOW,
     END_HEADERS,
@@ -24,7 +24,7 @@ from twistedetcd.protocols.http2.framing import (
     PREFACE,
     SETTING_STRUCT,
     SETTINGS,
-    STREAM_WINDOW,
+    STREAM_RECEIVE_WINDOW,
     STREAMS_MAX,
     WINDOW_UPDATE,
     ConnectionFaultError,
@@ -35,7 +35,7 @@ from twistedetcd.protocols.http2.framing import (
     StreamFaultError,
     frame,
     strip_padding,
-    unpack_header,
+    unpack_frame_header,
 )
 from twistedetcd.protocols.http2.keepalive import PingStrikes
 from twistedetcd.protocols.http2.requests import HeaderListParser, PerCallHeaderParser, RequestHeaderReader
@@ -76,13 +76,15 @@ class ServerConnection(BaseConnection):
         self._request_reader = RequestHeaderReader(interpret, varying, interpret_varying)
         self._awaiting_preface = True
         self._input_incomplete_since: float | None = None
-        settings = [(4, STREAM_WINDOW), (6, HEADER_LIST_BYTES_MAX)]
+        settings = [(4, STREAM_RECEIVE_WINDOW), (6, HEADER_LIST_BYTES_MAX)]
         if max_concurrent_streams is not None:
             settings.append((3, max_concurrent_streams))
         self.out.append(
             frame(SETTINGS, 0, 0, b"".join(SETTING_STRUCT.pack(*setting) for setting in settings))
         )
-        self.out.append(frame(WINDOW_UPDATE, 0, 0, (CONNECTION_WINDOW - DEFAULT_WINDOW).to_bytes(4, "big")))
+        self.out.append(
+            frame(WINDOW_UPDATE, 0, 0, (CONNECTION_RECEIVE_WINDOW - DEFAULT_WINDOW).to_bytes(4, "big"))
+        )
 
     def _on_connection_error(self, fault: ConnectionFaultError, events: list[Event]) -> None:
         events += [(_STREAM_RESET, stream, fault.code) for stream in self.streams.values()]
@@ -131,10 +133,14 @@ class ServerConnection(BaseConnection):
             at = len(PREFACE)
             self._awaiting_preface = False
         requests = self._request_reader
-        cached, extras, read = requests.requests_by_block, requests.per_call_values_by_block, requests.read
+        cached, extras, read = (
+            requests.requests_by_block,
+            requests.per_call_values_by_block,
+            requests.parse_uncached_block,
+        )
         streams = self.streams
         while end - at >= 9:
-            high, low, kind, flags, stream_id = unpack_header(data, at)
+            high, low, kind, flags, stream_id = unpack_frame_header(data, at)
             length = high << 8 | low
             if length > FRAME_BYTES_MAX:
                 raise ConnectionFaultError(
@@ -199,7 +205,7 @@ class ServerConnection(BaseConnection):
         if at and self._partial_header_block is None:
             self._input_incomplete_since = None
         self._input_buffer = data[at:]
-        if self._has_send_window_grown or self._bytes_since_window_update > CONNECTION_WINDOW // 2:
+        if self._has_send_window_grown or self._bytes_since_window_update > CONNECTION_RECEIVE_WINDOW // 2:
             self._update_windows(events)
 
     def _on_data(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
@@ -210,7 +216,7 @@ class ServerConnection(BaseConnection):
         if stream is None:
             if stream_id in self._reset_stream_ids:  # sent before the peer saw our RST_STREAM (RFC 9113, 5.1)
                 if not length:
-                    self._flood_token_buckets.spend(EMPTY_FRAME_LIMIT, self._last_received_at)
+                    self._flood_token_buckets.spend_tokens(EMPTY_FRAME_LIMIT, self._last_received_at)
                 return
             raise StreamFaultError(stream_id, ErrorCode.STREAM_CLOSED, "DATA on a closed stream")
         if stream.remote_closed:
@@ -223,10 +229,10 @@ class ServerConnection(BaseConnection):
             )
         data = strip_padding(payload) if flags & PADDED else payload
         if length != len(data):
-            self.consumed(stream, length - len(data))
+            self.acknowledge_data(stream, length - len(data))
         ended = bool(flags & END_STREAM)
         if not data and not ended:
-            self._flood_token_buckets.spend(EMPTY_FRAME_LIMIT, self._last_received_at)
+            self._flood_token_buckets.spend_tokens(EMPTY_FRAME_LIMIT, self._last_received_at)
         if stream.expected_body_bytes is not None:
             stream.expected_body_bytes -= len(data)
             self._check_content_length(stream, ended)
@@ -251,7 +257,7 @@ class ServerConnection(BaseConnection):
             self._on_trailers(stream_id, stream, block, ended, events)
             return
         self._last_stream_id = stream_id
-        request, extra = self._request_reader.request(stream_id, block)
+        request, extra = self._request_reader.request_for_block(stream_id, block)
         if len(self.streams) >= self._effective_streams_max:
             raise StreamFaultError(
                 stream_id, ErrorCode.REFUSED_STREAM, "server accepts no more streams on this connection"

@@ -1,12 +1,19 @@
 """TLS contexts, certificate loading and verification for both sides of a connection."""
 
 from twistedetcd.protocols.tls.contexts import (
-    VERSIONS,
+    TLS_VERSIONS_BY_NAME,
     ClientTLS,
     ServerTLS,
     TLSFileError,
     TLSOptions,
-    refusal,
+    describe_tls_failure,
 )
 
-__all__ = ["VERSIONS", "ClientTLS", "ServerTLS", "TLSFileError", "TLSOptions", "refusal"]
+__all__ = [
+    "TLS_VERSIONS_BY_NAME",
+    "ClientTLS",
+    "ServerTLS",
+    "TLSFileError",
+    "TLSOptions",
+    "describe_tls_failure",
+]

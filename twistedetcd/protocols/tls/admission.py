@@ -34,7 +34,7 @@ class CertificateCheckFactory(WrappingFactory):
         check: Checks each certificate; a connection without one is accepted.
         report: Called with the address and reason when a check fails, with rate limiting.
         clock: Times the rate limit.
-        is_strict: Whether a failed check also closes the connection.
+        closes_on_failed_check: Whether a failed check also closes the connection.
     """
 
     noisy = False
@@ -45,12 +45,12 @@ class CertificateCheckFactory(WrappingFactory):
         check: CertificateCheck,
         report: Callable[[str, str], None],
         clock: IReactorTime,
-        is_strict: bool,
+        closes_on_failed_check: bool,
     ) -> None:
         super().__init__(wrapped)
         self.protocol = _CertificateCheckProtocol
         self.check = check
-        self.is_strict = is_strict
+        self.closes_on_failed_check = closes_on_failed_check
         self._on_check_failed = report
         self._log_limiter = LogLimiter(clock)
 
@@ -91,7 +91,7 @@ class _CertificateCheckProtocol(ProtocolWrapper):
             return  # it was lost meanwhile
         if problem:
             self.factory.report_failure(address, problem)
-        self._on_check_result(not problem or not self.factory.is_strict)
+        self._on_check_result(not problem or not self.factory.closes_on_failed_check)
 
     def _on_check_failure(self, failure: Failure) -> None:
         self._log.failure("certificate check failed unexpectedly; closing the connection", failure)

@@ -24,9 +24,9 @@ try:
 except ImportError:
     ffi = lib = None
 
-ChainGetter = Callable[[], list[X509]]
+CertificateChainGetter = Callable[[], list[X509]]
 """Returns the unverified chain that OpenSSL built, peer first; it is empty if it is unavailable."""
-CertificateVerifier = Callable[[X509, int, int, ChainGetter], int]
+CertificateVerifier = Callable[[X509, int, int, CertificateChainGetter], int]
 """Maps a certificate, its ``X509VerificationCodes`` result, its depth and its chain to the final result."""
 
 _VERIFY_OK = SSL.X509VerificationCodes.OK

@@ -21,8 +21,8 @@ LOGGED_NAME_LENGTH_MAX = 200  # characters of a peer-supplied name to include in
 
 _CRL_PEM_HEADER = b"-----BEGIN X509 CRL-----"
 
-_T = TypeVar("_T")
-Key: TypeAlias = RSAPrivateKey | EllipticCurvePrivateKey | Ed25519PrivateKey | Ed448PrivateKey
+_ParsedFile = TypeVar("_ParsedFile")
+PrivateKey: TypeAlias = RSAPrivateKey | EllipticCurvePrivateKey | Ed25519PrivateKey | Ed448PrivateKey
 
 
 def read_certificates(path: str) -> list[x509.Certificate]:
@@ -30,7 +30,7 @@ def read_certificates(path: str) -> list[x509.Certificate]:
     return _read_and_parse_file(path, "certificate", x509.load_pem_x509_certificates)
 
 
-def read_key(path: str) -> Key:
+def read_key(path: str) -> PrivateKey:
     """Load a PEM private key; raise `TLSFileError` if it is missing, encrypted or unsupported."""
     return _read_and_parse_file(path, "private key", _parse_key)
 
@@ -45,7 +45,7 @@ def read_revoked_serials(path: str) -> frozenset[int]:
     return _read_and_parse_file(path, "revocation list", _parse_revoked_serials)
 
 
-def _read_and_parse_file(path: str, what: str, parse: Callable[[bytes], _T]) -> _T:
+def _read_and_parse_file(path: str, what: str, parse: Callable[[bytes], _ParsedFile]) -> _ParsedFile:
     try:
         with open(path, "rb") as file:
             data = file.read()
@@ -58,9 +58,9 @@ def _read_and_parse_file(path: str, what: str, parse: Callable[[bytes], _T]) -> 
         raise TLSFileError(f"{path} holds no usable {what}: {reason}") from error
 
 
-def _parse_key(data: bytes) -> Key:
+def _parse_key(data: bytes) -> PrivateKey:
     key = load_pem_private_key(data, password=None)
-    if not isinstance(key, Key):
+    if not isinstance(key, PrivateKey):
         raise ValueError("unsupported key type; use RSA, ECDSA, Ed25519 or Ed448")
     return key
 

@@ -4,7 +4,7 @@ Server and client TLS contexts that reload their files.
 Each new connection checks whether the files have changed, so a certificate is renewed by replacing it.  If
 the new files are unusable, for example halfway through a replacement, the previous context stays in use.
 
-A rejected peer certificate fails the handshake, and `refusal` returns the reason.
+A rejected peer certificate fails the handshake, and `describe_tls_failure` returns the reason.
 """
 
 from __future__ import annotations
@@ -34,12 +34,19 @@ from twistedetcd.protocols.tls.verification import (
     CertificateRules,
     VerifyingConnection,
     describe_error,
-    refusal,
+    describe_tls_failure,
 )
 
-__all__ = ["VERSIONS", "ClientTLS", "ServerTLS", "TLSFileError", "TLSOptions", "refusal"]
+__all__ = [
+    "TLS_VERSIONS_BY_NAME",
+    "ClientTLS",
+    "ServerTLS",
+    "TLSFileError",
+    "TLSOptions",
+    "describe_tls_failure",
+]
 
-VERSIONS = {"TLS1.2": SSL.TLS1_2_VERSION, "TLS1.3": SSL.TLS1_3_VERSION}
+TLS_VERSIONS_BY_NAME = {"TLS1.2": SSL.TLS1_2_VERSION, "TLS1.3": SSL.TLS1_3_VERSION}
 """The supported TLS versions, in ascending order."""
 
 _NO_AUTO_CHAIN = 0x8  # SSL_MODE_NO_AUTO_CHAIN: send the certificates in the file, not also trusted ones
@@ -60,7 +67,7 @@ class TLSOptions:
         allowed_cns: If set, the peer's certificate must have one of these common names.
         allowed_hostnames: If set, the peer's certificate must match one of these hosts.
         crl_file: Revocation lists for client certificates, as PEM or DER.
-        min_version: The oldest of `VERSIONS` to allow; empty for TLS1.2.
+        min_version: The oldest of `TLS_VERSIONS_BY_NAME` to allow; empty for TLS1.2.
         max_version: The newest version to allow; empty for no limit.
         cipher_suites: OpenSSL names of the allowed TLS 1.2 cipher suites; empty for its defaults.
         skip_verify: Accept any server certificate.
@@ -86,8 +93,8 @@ class TLSOptions:
 @dataclass(frozen=True, slots=True)
 class _LoadedContext:
     context: SSL.Context
-    candidates: Sequence[crypto.X509Store]
-    revoked: frozenset[int] = frozenset()
+    same_name_ca_stores: Sequence[crypto.X509Store]
+    revoked_serials: frozenset[int] = frozenset()
 
 
 class _ContextCache:
@@ -178,8 +185,8 @@ class ServerTLS:
         connection = VerifyingConnection(loaded.context)
         if self._requires_certificate:
             connection.require_certificate(
-                CertificateRules(options.allowed_cns, options.allowed_hostnames, loaded.revoked),
-                loaded.candidates,
+                CertificateRules(options.allowed_cns, options.allowed_hostnames, loaded.revoked_serials),
+                loaded.same_name_ca_stores,
             )
         return connection
 
@@ -193,13 +200,13 @@ class ClientTLS:
             self._key_pair_paths = options.client_cert_file, options.client_key_file
         else:
             self._key_pair_paths = options.cert_file, options.key_file
-        self.files = _ContextCache(
+        self.context_cache = _ContextCache(
             (*self._key_pair_paths, options.trusted_ca_file), self._load_certificate_files
         )
 
     def load(self) -> None:
         """Load the configured files; raise `TLSFileError` if they are unusable."""
-        self.files.load()
+        self.context_cache.load()
 
     def _load_certificate_files(self) -> _LoadedContext:
         options = self.options
@@ -234,14 +241,14 @@ class _ClientConnectionCreator:
 
     def clientConnectionForTLS(self, tlsProtocol: TLSMemoryBIOProtocol) -> SSL.Connection:
         """Create the OpenSSL connection for an outgoing TLS handshake."""
-        options, loaded = self._tls.options, self._tls.files.current()
+        options, loaded = self._tls.options, self._tls.context_cache.current()
         connection = VerifyingConnection(loaded.context)
         if self._server_name:
             connection.set_tlsext_host_name(self._server_name)
         if not options.skip_verify:
             connection.require_certificate(
                 CertificateRules(options.allowed_cns, options.allowed_hostnames, host=self._host),
-                loaded.candidates,
+                loaded.same_name_ca_stores,
             )
         return connection
 
@@ -249,9 +256,9 @@ class _ClientConnectionCreator:
 def _new_ssl_context(method: int, options: TLSOptions) -> SSL.Context:
     context = SSL.Context(method)
     context.set_mode(_NO_AUTO_CHAIN)
-    context.set_min_proto_version(VERSIONS[options.min_version or "TLS1.2"])
+    context.set_min_proto_version(TLS_VERSIONS_BY_NAME[options.min_version or "TLS1.2"])
     if options.max_version:
-        context.set_max_proto_version(VERSIONS[options.max_version])
+        context.set_max_proto_version(TLS_VERSIONS_BY_NAME[options.max_version])
     if options.cipher_suites:
         suites = ":".join(options.cipher_suites)
         try:

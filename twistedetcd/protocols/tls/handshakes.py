@@ -16,7 +16,7 @@ from twisted.protocols.tls import BufferingTLSTransport, TLSMemoryBIOFactory, TL
 from twisted.python.failure import Failure
 
 from twistedetcd.protocols.log_limit import LogLimiter
-from twistedetcd.protocols.tls.verification import VerifyingConnection, refusal
+from twistedetcd.protocols.tls.verification import VerifyingConnection, describe_tls_failure
 from twistedetcd.protocols.writing import flush_tcp_buffer
 from twistedetcd.util.log_events import format_address
 
@@ -85,4 +85,4 @@ class _TLSServerProtocol(UnbufferedTLSTransport):
         connection = self.getHandle()
         super().connectionLost(reason)
         if isinstance(connection, VerifyingConnection) and not connection.handshake_completed:
-            self.factory.refused(self.getPeer(), connection.refused or refusal(reason))
+            self.factory.refused(self.getPeer(), connection.refusal_reason or describe_tls_failure(reason))

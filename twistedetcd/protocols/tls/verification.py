@@ -12,7 +12,7 @@ from OpenSSL import SSL, crypto
 from twisted.internet.error import ConnectionAborted
 from twisted.python.failure import Failure
 
-from twistedetcd.protocols.tls.callbacks import ChainGetter, set_verifier
+from twistedetcd.protocols.tls.callbacks import CertificateChainGetter, set_verifier
 from twistedetcd.protocols.tls.candidates import verified_chains
 from twistedetcd.protocols.tls.certificates import (
     common_name,
@@ -33,7 +33,7 @@ class HandshakeRefusedError(SSL.Error):
         return self.reason
 
 
-def refusal(source: object) -> str:
+def describe_tls_failure(source: object) -> str:
     """
     Return a one-line explanation of why a TLS connection failed.
 
@@ -43,7 +43,7 @@ def refusal(source: object) -> str:
     """
     if not isinstance(source, Failure):
         connection = source.getHandle()  # type: ignore[attr-defined]
-        return connection.refused if isinstance(connection, VerifyingConnection) else ""
+        return connection.refusal_reason if isinstance(connection, VerifyingConnection) else ""
     if isinstance(source.value, HandshakeRefusedError):
         return source.value.reason
     if isinstance(source.value, SSL.Error):
@@ -96,13 +96,13 @@ class VerifyingConnection(SSL.Connection):
 
     Attributes:
         handshake_completed: Whether the handshake succeeded.
-        refused: The reason that it failed, if it did.
+        refusal_reason: The reason that it failed, if it did.
     """
 
     def __init__(self, context: SSL.Context) -> None:
         super().__init__(context, None)
         self.handshake_completed = False
-        self.refused = ""
+        self.refusal_reason = ""
         self._chain_verifier: object = None
 
     def require_certificate(
@@ -116,7 +116,9 @@ class VerifyingConnection(SSL.Connection):
         """
         connection = ref(self)  # avoids a reference cycle through the callback
 
-        def verify(presented: crypto.X509, openssl_code: int, depth: int, chain: ChainGetter) -> int:
+        def verify(
+            presented: crypto.X509, openssl_code: int, depth: int, chain: CertificateChainGetter
+        ) -> int:
             rejection = rules.verify(presented, openssl_code, depth)
             if rejection is None:
                 return openssl_code  # OK
@@ -129,7 +131,7 @@ class VerifyingConnection(SSL.Connection):
                         return int(_VerificationCode.OK)
                     rejection = first
             if (this := connection()) is not None:
-                this.refused = rejection.reason
+                this.refusal_reason = rejection.reason
             return rejection.code
 
         self._chain_verifier = set_verifier(self, verify)
@@ -141,8 +143,8 @@ class VerifyingConnection(SSL.Connection):
         except (SSL.WantReadError, SSL.WantWriteError, SSL.SysCallError, SSL.ZeroReturnError):
             raise
         except SSL.Error as error:
-            self.refused = self.refused or describe_error(error)
-            raise HandshakeRefusedError(error, self.refused) from error
+            self.refusal_reason = self.refusal_reason or describe_error(error)
+            raise HandshakeRefusedError(error, self.refusal_reason) from error
         self.handshake_completed = True
 
 
@@ -176,15 +178,15 @@ class CertificateRules:
     Requirements for a peer certificate, in addition to being signed by a trusted CA.
 
     Attributes:
-        names: The allowed common names; empty allows all.
-        hosts: The certificate must match one of these hosts; empty allows all.
-        revoked: Serial numbers that are rejected anywhere in the chain.
+        allowed_common_names: The allowed common names; empty allows all.
+        allowed_hostnames: The certificate must match one of these hosts; empty allows all.
+        revoked_serials: Serial numbers that are rejected anywhere in the chain.
         host: The server's expected host, or ``None`` when verifying a client.
     """
 
-    names: Sequence[str]
-    hosts: Sequence[str]
-    revoked: Container[int] = ()
+    allowed_common_names: Sequence[str]
+    allowed_hostnames: Sequence[str]
+    revoked_serials: Container[int] = ()
     host: str | None = None
 
     def verify(self, presented: crypto.X509, openssl_code: int, depth: int) -> CertificateRejection | None:
@@ -210,7 +212,7 @@ class CertificateRules:
         if openssl_code != _VerificationCode.OK:
             rejection = _translate_openssl_error(certificate, openssl_code)
             return rejection._replace(reason=f"tls: failed to verify certificate: x509: {rejection.reason}")
-        if (serial := certificate.serial_number) in self.revoked:
+        if (serial := certificate.serial_number) in self.revoked_serials:
             octets = serial.to_bytes((serial.bit_length() + 7) // 8, "big")
             return CertificateRejection(f"transport: certificate serial {octets.hex()} revoked")
         if depth:
@@ -219,8 +221,9 @@ class CertificateRules:
             return CertificateRejection(
                 f"tls: failed to verify certificate: {hostname_mismatch_message(certificate, self.host)}"
             )
-        if (self.names and common_name(certificate) not in self.names) or (
-            self.hosts and not any(matches_host(certificate, allowed) for allowed in self.hosts)
+        if (self.allowed_common_names and common_name(certificate) not in self.allowed_common_names) or (
+            self.allowed_hostnames
+            and not any(matches_host(certificate, allowed) for allowed in self.allowed_hostnames)
         ):
             return CertificateRejection("client certificate authentication failed")
         return None

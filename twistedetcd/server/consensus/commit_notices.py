@@ -8,17 +8,17 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from twistedetcd.raft.types import Message, MessageType
 
-NOTICE_DELAY_SECONDS = 0.001
+COMMIT_NOTICE_DELAY_SECONDS = 0.001
 """How long a leader waits for an append that can carry the commit index."""
 
 
-def is_commit_only(messages: Sequence[Message]) -> bool:
+def carry_only_commit_index(messages: Sequence[Message]) -> bool:
     """Whether messages carry a commit index and no entries."""
     return all(message.type is MessageType.APP and not message.entries for message in messages)
 
 
 class CommitNotices:
-    """Holds commit-only messages until the next append, or for `NOTICE_DELAY_SECONDS` at most."""
+    """Holds commit-only messages until the next append, or for `COMMIT_NOTICE_DELAY_SECONDS` at most."""
 
     def __init__(self, clock: IReactorTime, send: Callable[[Sequence[Message]], None]) -> None:
         self._clock = clock
@@ -31,7 +31,7 @@ class CommitNotices:
         for message in messages:
             self._delayed_by_member[message.to] = message
         if self._flush_timer is None:
-            self._flush_timer = self._clock.callLater(NOTICE_DELAY_SECONDS, self._send_delayed_notices)
+            self._flush_timer = self._clock.callLater(COMMIT_NOTICE_DELAY_SECONDS, self._send_delayed_notices)
 
     def prepend_delayed(self, messages: Sequence[Message]) -> Sequence[Message]:
         """Prepend the delayed commit updates to ``messages``, except where an append supersedes them."""

@@ -15,17 +15,17 @@ from twistedetcd.errors import EtcdError, NotSupportedForLearnerError, TimeoutEr
 from twistedetcd.raft.types import Entry
 from twistedetcd.server.consensus.proposals import OVERLOAD_EXEMPT_KINDS, Proposals
 from twistedetcd.server.consensus.readindex import ExecuteRead, ReadIndex
-from twistedetcd.server.refusals import Refusals
+from twistedetcd.server.refusals import OverloadRejections
 from twistedetcd.server.request_latency import SlowRequestLog
 from twistedetcd.server.storage.quota import Quota
 from twistedetcd.server.wait import DeferredWaiter, Waiter
 
 PROPOSALS_MAX = 5000
 """Maximum number of queued proposals; further requests are rejected, except for `OVERLOAD_EXEMPT_KINDS`."""
-WAITING_BYTES_MAX = 64 * 1024 * 1024
+QUEUED_PROPOSAL_BYTES_MAX = 64 * 1024 * 1024
 """Maximum size of the proposals that wait for capacity."""
-SWEEPS_WITHOUT_FLUSH_MAX = 10
-"""After so many calls of `Intake.expire` without a leader or during one WAL save, that size limit applies."""
+STALLED_DEADLINE_SWEEPS_MAX = 10
+"""That size limit applies after so many `RequestIntake.expire` calls with no leader or in one WAL save."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,7 +34,7 @@ class AdmissionConditions:
 
     quota: Quota
     auth: AuthStore
-    refusals: Refusals
+    overload_rejections: OverloadRejections
     is_learner: Callable[[], bool]
     is_overloaded: Callable[[], bool]
     """Whether the backend or the apply loop is too far behind."""
@@ -42,7 +42,7 @@ class AdmissionConditions:
     """Returns the deadline of a request that arrives now."""
 
 
-class Intake:
+class RequestIntake:
     """
     The entry point for every request that needs raft.
 
@@ -69,7 +69,7 @@ class Intake:
     ) -> None:
         self.proposals = proposals
         self.reads = reads
-        self.new_id = encoder.allocate_id
+        self.new_request_id = encoder.allocate_id
         self.wake = wake
         self.close_error: EtcdError | None = None
         self.is_log_full = False
@@ -78,10 +78,10 @@ class Intake:
         self._admission_conditions = conditions
         self._quota = conditions.quota
         self._proposals_max = PROPOSALS_MAX
-        self._sweeps_without_flush = 0
-        self._may_have_overload_exempt = False
+        self._stalled_deadline_sweeps = 0
+        self._may_have_exempt_proposals = False
         """Whether to search the queue for requests that need not wait for capacity."""
-        self._turn_deadline = 0.0
+        self._shared_request_deadline = 0.0
         """The deadline shared by the requests of one reactor turn, to avoid a clock read for each."""
         self._has_learner_reads = False
         """Whether a learner has admitted a read of its own, so that every read must be checked."""
@@ -119,9 +119,9 @@ class Intake:
             self._proposals_max = PROPOSALS_MAX
             self._set_deadline_and_wake()
         elif len(queued) >= self._proposals_max and kind not in OVERLOAD_EXEMPT_KINDS:
-            raise self._admission_conditions.refusals.refuse("writes")
+            raise self._admission_conditions.overload_rejections.refuse("writes")
         request = Request(kind, message) if caller is None else Request(kind, message, *caller)
-        self.proposals.add(data, request, waiter, self._turn_deadline)
+        self.proposals.add(data, request, waiter, self._shared_request_deadline)
 
     def propose_internal(self, kind: str, message: Message, waiter: Waiter | None) -> None:
         """Propose a request of the member itself. No limit applies: WAL replay may have filled the queues."""
@@ -144,7 +144,7 @@ class Intake:
 
     def _encode_internal_request(self, kind: str, message: Message) -> tuple[bytes, Request]:
         """Encode a request of the member itself, which acts with root's permissions."""
-        self._may_have_overload_exempt = True
+        self._may_have_exempt_proposals = True
         auth = self._admission_conditions.auth
         caller = Caller(ROOT, auth.revision) if auth.enabled else None
         request = Request(kind, message) if caller is None else Request(kind, message, *caller)
@@ -164,24 +164,24 @@ class Intake:
                 continue
             request = decode(entry.data)
             if request.kind in OVERLOAD_EXEMPT_KINDS or (
-                len(queued) < PROPOSALS_MAX and size < WAITING_BYTES_MAX
+                len(queued) < PROPOSALS_MAX and size < QUEUED_PROPOSAL_BYTES_MAX
             ):
                 size += len(entry.data)
                 self.proposals.add(entry.data, request, None, deadline)
             else:
                 dropped += 1
         if dropped:
-            self._admission_conditions.refusals.refuse("forwarded_writes", dropped)
+            self._admission_conditions.overload_rejections.refuse("forwarded_writes", dropped)
 
     def flush(self) -> None:
         """Pass the queued proposals to raft, which must know a leader."""
         proposals, conditions = self.proposals, self._admission_conditions
-        self._sweeps_without_flush = 0
+        self._stalled_deadline_sweeps = 0
         if proposals.queued and not self.is_leader_lost():
             if not (self.is_log_full or conditions.is_overloaded()):
                 proposals.propose()
-            elif self._may_have_overload_exempt:
-                self._may_have_overload_exempt = False
+            elif self._may_have_exempt_proposals:
+                self._may_have_exempt_proposals = False
                 proposals.propose(only_exempt=True)
         if proposals.queued:
             self._limit_queued_bytes()
@@ -189,13 +189,13 @@ class Intake:
             proposals.propose_conf_changes()
 
     def _limit_queued_bytes(self) -> None:
-        is_full = sum(map(len, self.proposals.queued)) >= WAITING_BYTES_MAX
+        is_full = sum(map(len, self.proposals.queued)) >= QUEUED_PROPOSAL_BYTES_MAX
         self._proposals_max = 0 if is_full else PROPOSALS_MAX
 
     def _set_deadline_and_wake(self) -> float:
-        self._turn_deadline = self._admission_conditions.deadline()
+        self._shared_request_deadline = self._admission_conditions.deadline()
         self.wake()
-        return self._turn_deadline
+        return self._shared_request_deadline
 
     def read(self, execute: ExecuteRead, call: object, request: object, for_learners: bool = False) -> None:
         """
@@ -220,9 +220,9 @@ class Intake:
                     raise NotSupportedForLearnerError
                 self._has_learner_reads = True
             self._set_deadline_and_wake()
-        arrived.append((execute, call, request, self._turn_deadline))
+        arrived.append((execute, call, request, self._shared_request_deadline))
 
-    def caught_up(self, for_learners: bool = False) -> Deferred[None]:
+    def wait_for_read_index(self, for_learners: bool = False) -> Deferred[None]:
         """
         Wait until this member has applied all entries that are committed now.
 
@@ -244,16 +244,16 @@ class Intake:
     ) -> None:
         """Fail the requests whose deadline has passed, and report the writes among them to ``slow_log``."""
         # A batch may wait for a slow fsync, and requests that join it later need a later deadline.
-        self._turn_deadline = self._admission_conditions.deadline()
+        self._shared_request_deadline = self._admission_conditions.deadline()
         expired = self.proposals.expire(now, error_for_deadline)
         slow_log.report(
             now, [(proposal.deadline, proposal.request.message, proposal.waiter) for proposal in expired]
         )
         if self.proposals.queued:
-            self._sweeps_without_flush += 1
-            if self._sweeps_without_flush >= SWEEPS_WITHOUT_FLUSH_MAX:
+            self._stalled_deadline_sweeps += 1
+            if self._stalled_deadline_sweeps >= STALLED_DEADLINE_SWEEPS_MAX:
                 self._limit_queued_bytes()
-            self._may_have_overload_exempt = True
+            self._may_have_exempt_proposals = True
             self.wake()  # there may be capacity by now
         self.reads.expire_and_retry(now, TimeoutError())
 

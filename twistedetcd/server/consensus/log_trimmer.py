@@ -14,7 +14,7 @@ CATCH_UP_BYTES_MAX: Final = 256 * 1024 * 1024
 SNAPSHOT_IN_FLIGHT_ENTRIES_MAX: Final = 1_000_000
 """Maximum number of applied entries kept while a snapshot is in flight."""
 
-COMPACT_EVERY: Final = 100
+TRIM_INTERVAL_ENTRIES: Final = 100
 """Maximum number of entries between log compactions; the log may exceed its limits by this many."""
 
 

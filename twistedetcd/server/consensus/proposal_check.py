@@ -7,7 +7,7 @@ from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.member import Member
-from twistedetcd.cluster.roster import Roster, is_promotion
+from twistedetcd.cluster.roster import MemberRegistry, is_promotion
 from twistedetcd.errors import NameTooLongError
 from twistedetcd.raft.changebytes import decode_change
 from twistedetcd.raft.errors import ConfChangeError
@@ -17,7 +17,7 @@ from twistedetcd.util.go_urls import etcd_can_parse
 _log = Logger()
 
 
-def validate_forwarded_proposal(entry: Entry, roster: Roster) -> Entry | None:
+def validate_forwarded_proposal(entry: Entry, roster: MemberRegistry) -> Entry | None:
     """
     Return a forwarded proposal in canonical encoding, or ``None`` if it must not enter the log.
 

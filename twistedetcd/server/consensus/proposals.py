@@ -25,13 +25,13 @@ from twistedetcd.server.wait import Waiter
 
 FORWARDED_BATCH_BYTES_MAX = 1024 * 1024
 """Maximum size of the proposals in one message to the leader; a larger proposal is sent by itself."""
-ORPHAN_GRACE_SECONDS = 0.5
+OLD_TERM_PROPOSAL_GRACE_SECONDS = 0.5
 """How long a request to a deposed leader may still take once the new leader has committed an entry.  After a
 leadership transfer, the old leader needs this time to pass on what it was sent."""
 OVERLOAD_EXEMPT_KINDS = frozenset({kinds.ALARM, kinds.COMPACTION, kinds.LEASE_CHECKPOINT, kinds.LEASE_REVOKE})
 """The requests that overload neither refuses nor delays. They are small, and relieve or protect a cluster."""
 
-_new_tuple = tuple.__new__  # skips the named tuple's constructor, which is written in Python
+_construct_named_tuple = tuple.__new__  # skips the named tuple's constructor, which is written in Python
 
 
 class Proposal(NamedTuple):
@@ -55,7 +55,7 @@ class Proposals:
         queued: The entry data not yet passed to raft, in order of arrival. Read-only.
         failed_count: How many requests were dropped or timed out.
         applied_term: The term of the last leader whose first entry this member has applied.
-        rejection_for: If set, returns the error for entry data that must not be proposed. It is called
+        get_rejection_error: If set, returns the error for entry data that must not be proposed. It is called
             just before raft gets the data, because the cluster may have changed while the request was queued.
     """
 
@@ -66,28 +66,30 @@ class Proposals:
         self.queued: list[bytes] = []
         self.failed_count = 0
         self.applied_term = 0
-        self.rejection_for: Callable[[bytes], EtcdError | None] | None = None
-        self._term = 0
+        self.get_rejection_error: Callable[[bytes], EtcdError | None] | None = None
+        self._last_seen_term = 0
         self._earlier_term_proposals: list[Proposal] = []
         """The pending requests that were proposed in an earlier raft term."""
-        self._orphan_grace_deadline = inf
+        self._earlier_term_deadline = inf
         self.conf_changes: list[ConfChange] = []
         """The membership changes not yet passed to raft. Read-only."""
-        self._by_object_id: dict[int, Proposal] = {}
+        self._proposals_by_data_identity: dict[int, Proposal] = {}
         self._by_request_id: dict[int, Proposal] = {}
-        self._leader_only_terms: dict[int, int] = {}
+        self._required_term_by_proposal: dict[int, int] = {}
         """For queued proposals that only one term's leader may make: that term, by the data's identity."""
 
     def __len__(self) -> int:
-        return len(self._by_object_id) + len(self._by_request_id)
+        return len(self._proposals_by_data_identity) + len(self._by_request_id)
 
     def __iter__(self) -> Iterator[Proposal]:
-        return chain(self._by_object_id.values(), self._by_request_id.values())
+        return chain(self._proposals_by_data_identity.values(), self._by_request_id.values())
 
     def add(self, data: bytes, request: Request, waiter: Waiter | None, deadline: float) -> None:
         """Queue a request until the next `propose`. Deadlines must not decrease."""
         self.queued.append(data)
-        self._by_object_id[id(data)] = _new_tuple(Proposal, (data, request, waiter, deadline))
+        self._proposals_by_data_identity[id(data)] = _construct_named_tuple(
+            Proposal, (data, request, waiter, deadline)
+        )
 
     def add_as_leader(self, data: bytes, request: Request, waiter: Waiter | None, deadline: float) -> None:
         """
@@ -99,7 +101,7 @@ class Proposals:
         if self._raft.role is not Role.LEADER:
             raise NotPrimaryError
         self.add(data, request, waiter, deadline)
-        self._leader_only_terms[id(data)] = self._raft.term
+        self._required_term_by_proposal[id(data)] = self._raft.term
 
     def add_conf_change(self, change: ConfChange) -> None:
         """Queue a membership change."""
@@ -107,18 +109,20 @@ class Proposals:
 
     def propose(self, only_exempt: bool = False) -> None:
         """Pass the queued requests, or only the overload-exempt ones, to raft, which must know a leader."""
-        if self._term != self._raft.term:
+        if self._last_seen_term != self._raft.term:
             self._on_new_term()
-        if self._leader_only_terms:
+        if self._required_term_by_proposal:
             self._drop_stale_leader_proposals()
-        if self.rejection_for is not None:
-            self._drop_rejected_proposals(self.rejection_for)
+        if self.get_rejection_error is not None:
+            self._drop_rejected_proposals(self.get_rejection_error)
         proposed, held = self.queued, list[bytes]()
         if only_exempt:
             proposed = []
             for data in self.queued:
                 (
-                    proposed if self._by_object_id[id(data)].request.kind in OVERLOAD_EXEMPT_KINDS else held
+                    proposed
+                    if self._proposals_by_data_identity[id(data)].request.kind in OVERLOAD_EXEMPT_KINDS
+                    else held
                 ).append(data)
         try:
             if self._raft.role is not Role.LEADER:
@@ -128,13 +132,13 @@ class Proposals:
         except ProposalDroppedError:
             return  # they stay queued for the next leader, up to their deadlines
         self.queued = held
-        if self._leader_only_terms:
-            terms = self._leader_only_terms
-            self._leader_only_terms = {key: terms[key] for key in map(id, held) if key in terms}
+        if self._required_term_by_proposal:
+            terms = self._required_term_by_proposal
+            self._required_term_by_proposal = {key: terms[key] for key in map(id, held) if key in terms}
 
     def take(self, data: bytes) -> Proposal | None:
         """Remove and return the request of a committed entry; ``None`` if it is not in flight here."""
-        found = self._by_object_id.pop(id(data), None)
+        found = self._proposals_by_data_identity.pop(id(data), None)
         if found is None and self._by_request_id:
             return self._by_request_id.pop(request_id(data), None)
         return found
@@ -156,10 +160,10 @@ class Proposals:
         Returns:
             The expired requests that had a waiter.
         """
-        self._expire_orphans(now)
+        self._expire_earlier_term_proposals(now)
         expired = [
             table.pop(key)
-            for table in (self._by_object_id, self._by_request_id)
+            for table in (self._proposals_by_data_identity, self._by_request_id)
             for key, _ in list(takewhile(lambda item: item[1].deadline <= now, table.items()))
         ]
         if expired:
@@ -169,21 +173,21 @@ class Proposals:
         return [proposal for proposal in expired if proposal.waiter is not None]
 
     def _on_new_term(self) -> None:
-        self._term = self._raft.term
+        self._last_seen_term = self._raft.term
         queued = set(map(id, self.queued))
         self._earlier_term_proposals = [
             proposal for proposal in self if proposal.waiter is not None and id(proposal.data) not in queued
         ]
-        self._orphan_grace_deadline = inf
+        self._earlier_term_deadline = inf
 
-    def _expire_orphans(self, now: float) -> None:
+    def _expire_earlier_term_proposals(self, now: float) -> None:
         """Fail the requests that a deposed leader has most likely lost. Their outcome is unknown."""
-        if self._term != self._raft.term:
+        if self._last_seen_term != self._raft.term:
             self._on_new_term()
-        if not self._earlier_term_proposals or self.applied_term < self._term:
+        if not self._earlier_term_proposals or self.applied_term < self._last_seen_term:
             return
-        self._orphan_grace_deadline = min(self._orphan_grace_deadline, now + ORPHAN_GRACE_SECONDS)
-        if now >= self._orphan_grace_deadline:
+        self._earlier_term_deadline = min(self._earlier_term_deadline, now + OLD_TERM_PROPOSAL_GRACE_SECONDS)
+        if now >= self._earlier_term_deadline:
             orphans, self._earlier_term_proposals = self._earlier_term_proposals, []
             for orphan in orphans:
                 if (proposal := self.take(orphan.data)) is not None:
@@ -192,7 +196,7 @@ class Proposals:
     def fail_all(self, error: EtcdError) -> None:
         """Fail every request, because the member is stopping."""
         proposals = list(self)
-        self._by_object_id.clear()
+        self._proposals_by_data_identity.clear()
         self._by_request_id.clear()
         self._prune_queued_proposals()
         for proposal in proposals:
@@ -205,14 +209,18 @@ class Proposals:
 
     def _prune_queued_proposals(self) -> None:
         """Make sure that a request is not proposed after its client has received an error."""
-        live = self._by_object_id
+        live = self._proposals_by_data_identity
         self.queued = [data for data in self.queued if id(data) in live]
-        self._leader_only_terms = {key: term for key, term in self._leader_only_terms.items() if key in live}
+        self._required_term_by_proposal = {
+            key: term for key, term in self._required_term_by_proposal.items() if key in live
+        }
 
     def _drop_stale_leader_proposals(self) -> None:
         current = self._raft.term if self._raft.role is Role.LEADER else 0
         dropped = [
-            self._by_object_id.pop(key) for key, term in self._leader_only_terms.items() if term != current
+            self._proposals_by_data_identity.pop(key)
+            for key, term in self._required_term_by_proposal.items()
+            if term != current
         ]
         self._prune_queued_proposals()
         for proposal in dropped:
@@ -224,7 +232,9 @@ class Proposals:
         while checked < len(self.queued):
             unchecked = self.queued[checked:]
             dropped = [
-                (self._by_object_id.pop(id(data)), error) for data in unchecked if (error := screen(data))
+                (self._proposals_by_data_identity.pop(id(data)), error)
+                for data in unchecked
+                if (error := screen(data))
             ]
             if dropped:
                 self._prune_queued_proposals()
@@ -236,7 +246,7 @@ class Proposals:
         for batch in _split_into_batches(queued, FORWARDED_BATCH_BYTES_MAX):
             self._raft.propose(batch)
             for data in batch:
-                proposal = self._by_object_id.pop(id(data))
+                proposal = self._proposals_by_data_identity.pop(id(data))
                 if proposal.waiter is not None:
                     self._by_request_id[request_id(data)] = proposal
 

@@ -36,10 +36,10 @@ from twistedetcd.raft.types import (
     Snapshot,
     SoftState,
 )
-from twistedetcd.server.consensus.commit_notices import CommitNotices, is_commit_only
-from twistedetcd.server.consensus.intake import Intake
+from twistedetcd.server.consensus.commit_notices import CommitNotices, carry_only_commit_index
+from twistedetcd.server.consensus.intake import RequestIntake
 from twistedetcd.server.consensus.leadership import LeaderChangeRecorder
-from twistedetcd.server.consensus.log_trimmer import COMPACT_EVERY, LogTrimmer
+from twistedetcd.server.consensus.log_trimmer import TRIM_INTERVAL_ENTRIES, LogTrimmer
 
 _get_entry_type = attrgetter("type")
 
@@ -70,16 +70,16 @@ class RaftLog(NamedTuple):
     Where a member keeps its raft log.
 
     Attributes:
-        memory: The entries that raft reads.
+        memory_storage: The entries that raft reads.
         wal: Their durable copy.
         catch_up_entries: Number of applied entries kept in memory for slow followers.
-        applied: Index and term of the last entry that the backend has applied.
+        applied_index_and_term: Index and term of the last entry that the backend has applied.
     """
 
-    memory: MemoryStorage
+    memory_storage: MemoryStorage
     wal: IWAL
     catch_up_entries: int
-    applied: tuple[int, int] = (0, 0)
+    applied_index_and_term: tuple[int, int] = (0, 0)
 
 
 class _ReadyLoopState(Enum):
@@ -133,12 +133,12 @@ class RaftNode:
         tick_seconds: float,
         apply: Callable[[Sequence[Entry]], int],
         failed: Callable[[Failure], None],
-        intake: Intake,
+        intake: RequestIntake,
         peers: PeerSender,
     ) -> None:
         self._clock = clock
         self._raft = raft
-        self._storage = log.memory
+        self._storage = log.memory_storage
         self.wal = log.wal
         self._tick_seconds = tick_seconds
         self._apply_loop = apply
@@ -146,17 +146,17 @@ class RaftNode:
         self._peers = peers
         self._tick_timer: IDelayedCall | None = None
         self._next_tick_at = 0.0
-        self._state = _IDLE
+        self._ready_loop_state = _IDLE
         self.wal_save_elapsed_ticks = 0
         """How long the WAL save in flight has taken."""
         self._had_heartbeat_this_tick = False
         """Whether a heartbeat arrived in this tick while the log is full."""
         self._stopped = False
         self._stop_waiters: list[Deferred[None]] = []
-        self._log_trimmer = LogTrimmer(log.memory, log.catch_up_entries)
+        self._log_trimmer = LogTrimmer(log.memory_storage, log.catch_up_entries)
         self._next_trim_index = 0
-        self._trim_interval_entries = min(COMPACT_EVERY, max(1, log.catch_up_entries))
-        self._snapshot_record: _PendingSnapshotRecord | None = None
+        self._trim_interval_entries = min(TRIM_INTERVAL_ENTRIES, max(1, log.catch_up_entries))
+        self._pending_snapshot_record: _PendingSnapshotRecord | None = None
         """A snapshot that is to be recorded in the WAL, or is being recorded."""
         self._unsent_messages: Sequence[Message] = ()
         """Messages held until the current Ready is durable and its membership changes are applied."""
@@ -167,8 +167,8 @@ class RaftNode:
         """A received snapshot that waits until this node is idle and all earlier entries are applied."""
         self._known_leader_id = NO_MEMBER
         self.leadership = LeaderChangeRecorder(raft.id)
-        self._advance_callbacks: list[Callable[[], None]] = []
-        self.applied_index, self.applied_term = log.applied
+        self._callbacks_after_advance: list[Callable[[], None]] = []
+        self.applied_index, self.applied_term = log.applied_index_and_term
         """Index and term of the last applied entry."""
         self.intake = intake
         self.reads = intake.reads
@@ -206,7 +206,7 @@ class RaftNode:
         if (
             raft.lead == NO_MEMBER
             and raft.role is Role.FOLLOWER
-            and self._state is _IDLE
+            and self._ready_loop_state is _IDLE
             and raft.is_sole_voter
         ):
             raft.campaign()
@@ -218,10 +218,10 @@ class RaftNode:
             self._tick_timer.cancel()
             self._tick_timer = None
         self._commit_notices.stop()
-        record, self._snapshot_record = self._snapshot_record, None
+        record, self._pending_snapshot_record = self._pending_snapshot_record, None
         if record is not None:
             record.recorded.errback(StoppedError())
-        if self._state is not _SAVING:
+        if self._ready_loop_state is not _SAVING:
             return succeed(None)
         self._stop_waiters.append(stopped := Deferred[None]())
         return stopped
@@ -236,7 +236,7 @@ class RaftNode:
         if lateness > self._tick_seconds and self.is_leader and not self._raft.is_sole_voter:
             self.leadership.record_late_heartbeat(self._tick_seconds, lateness - self._tick_seconds)
         self._arm_tick_timer(self._tick_seconds - min(lateness, self._tick_seconds / 2))
-        self.wal_save_elapsed_ticks += self._state is _SAVING
+        self.wal_save_elapsed_ticks += self._ready_loop_state is _SAVING
         self._had_heartbeat_this_tick = False
         self._raft.tick()
         self.flush()
@@ -261,14 +261,16 @@ class RaftNode:
 
     def flush(self) -> None:
         """Pass the queued reads and proposals to raft, and process the resulting Readys."""
-        if self._state is not _IDLE or self._stopped:
+        if self._ready_loop_state is not _IDLE or self._stopped:
             if (
                 not self._stopped
                 and self._may_proceed_while_saving
                 and self._raft.lead == self._known_leader_id != NO_MEMBER
             ):
                 self._serve_reads_during_save()
-            if not self._stopped and (self._state is _AWAITING_APPLY or self._may_proceed_while_saving):
+            if not self._stopped and (
+                self._ready_loop_state is _AWAITING_APPLY or self._may_proceed_while_saving
+            ):
                 self._send_heartbeats()
             return
         if self._deferred_snapshot_message is not None and self.applied_index >= self._last_dispatched_index:
@@ -290,7 +292,7 @@ class RaftNode:
         if index is None:
             self.reads.request_index(self._clock.seconds())
             return
-        if self._state is _SAVING:
+        if self._ready_loop_state is _SAVING:
             # A single member counts entries as committed while it saves them, but no client has seen them.
             index = min(index, self._storage.last_index())
         try:
@@ -303,7 +305,7 @@ class RaftNode:
         if self.reads.new_reads:
             self._start_linearizable_reads()
         while not self._stopped:
-            states, messages = self._raft.take_reads()
+            states, messages = self._raft.take_read_index_output()
             if messages:
                 self._peers.send(messages)
             if not states:
@@ -322,7 +324,7 @@ class RaftNode:
         """
         raft = self._raft
         return (
-            self._state is _SAVING
+            self._ready_loop_state is _SAVING
             and self.wal_save_elapsed_ticks < raft.config.election_ticks
             and self._storage.initial_state()[0].term == raft.term
         )
@@ -335,7 +337,7 @@ class RaftNode:
 
     def when_advanced(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` once raft has advanced past this Ready and accepts a membership change."""
-        self._advance_callbacks.append(callback)
+        self._callbacks_after_advance.append(callback)
 
     # Input from peers. The caller must schedule a `flush` for the end of the turn.
 
@@ -344,12 +346,12 @@ class RaftNode:
         if self._stopped:
             return
         if message.type is MessageType.SNAP and (
-            self._state is not _IDLE or self.applied_index < self._last_dispatched_index
+            self._ready_loop_state is not _IDLE or self.applied_index < self._last_dispatched_index
         ):
             # A snapshot resets raft's log, so entries being saved or applied must finish first.
             self._deferred_snapshot_message = message  # of several, the last one is the newest
             return
-        if self.intake.is_log_full and self._withhold_from_raft(message):
+        if self.intake.is_log_full and self._withhold_incoming_message(message):
             return
         try:
             self._raft.step(message)
@@ -369,7 +371,7 @@ class RaftNode:
         except InvariantError:
             self._fail_and_stop(Failure())
 
-    def _withhold_from_raft(self, message: Message) -> bool:
+    def _withhold_incoming_message(self, message: Message) -> bool:
         """Keep a message from a full member's raft if it would add entries; return whether it did."""
         if message.type is MessageType.PROP and self.is_leader and not _has_conf_changes(message.entries):
             self.intake.queue_forwarded_proposals(message.entries)
@@ -406,24 +408,24 @@ class RaftNode:
         Raises:
             StoppedError: The node was stopped or the WAL failed.
         """
-        assert self._snapshot_record is None, "another snapshot is still being recorded in the WAL"
+        assert self._pending_snapshot_record is None, "another snapshot is still being recorded in the WAL"
         if self._stopped:
             return fail(StoppedError())
         recorded: Deferred[None] = Deferred()
-        self._snapshot_record = _PendingSnapshotRecord(snapshot, recorded)
+        self._pending_snapshot_record = _PendingSnapshotRecord(snapshot, recorded)
         self._process_ready()
         return recorded
 
     def _process_ready(self) -> None:
         # Guard against reentry: a response callback may propose immediately.
-        if self._state is not _IDLE:
+        if self._ready_loop_state is not _IDLE:
             return
-        self._state = _PROCESSING
+        self._ready_loop_state = _PROCESSING
         raft = self._raft
         try:
             while not self._stopped:
-                if self._snapshot_record is not None and not self._save_snapshot_record(
-                    self._snapshot_record.snapshot
+                if self._pending_snapshot_record is not None and not self._save_snapshot_record(
+                    self._pending_snapshot_record.snapshot
                 ):
                     return
                 if not raft.has_ready():
@@ -455,13 +457,13 @@ class RaftNode:
                     buffered = self.wal.save(ready.hard_state, ())
                     if not buffered.called or buffered.paused or isinstance(buffered.result, Failure):
                         buffered.addErrback(self._fail_and_stop)
-                if self._state is _AWAITING_APPLY:
+                if self._ready_loop_state is _AWAITING_APPLY:
                     return
         except Exception:
             # An entry that cannot be applied here would make this member differ from the others: stop.
             self._fail_and_stop(Failure())
             return
-        self._state = _IDLE
+        self._ready_loop_state = _IDLE
 
     def _record_leader(self, soft_state: SoftState) -> None:
         self.leadership.record_change(soft_state, self._raft.term)
@@ -478,7 +480,7 @@ class RaftNode:
 
     def _send_or_delay_messages(self) -> None:
         """Send a leader's messages, delaying commit-only ones until the next append."""
-        if not is_commit_only(self._unsent_messages):
+        if not carry_only_commit_index(self._unsent_messages):
             self._flush_messages()
         elif not self._stopped:
             self._commit_notices.delay(self._unsent_messages)
@@ -526,11 +528,11 @@ class RaftNode:
 
     def _await_wal_save(self, saving: Deferred[None], on_saved: Callable[[], None]) -> None:
         """Stay in the saving state until ``saving`` fires; then call ``on_saved`` and resume."""
-        self._state = _SAVING
+        self._ready_loop_state = _SAVING
         saving.addBoth(self._on_wal_save_ended, on_saved).addErrback(self._fail_and_stop)
 
     def _on_wal_save_ended(self, result: Failure | None, on_saved: Callable[[], None]) -> Failure | None:
-        self._state, self.wal_save_elapsed_ticks = _PROCESSING, 0
+        self._ready_loop_state, self.wal_save_elapsed_ticks = _PROCESSING, 0
         if self._stopped:
             if isinstance(result, Failure):
                 self._on_failure(result)
@@ -545,9 +547,9 @@ class RaftNode:
 
     def _resume_ready_loop(self) -> None:
         """Process what has accumulated, unless a membership change is still waiting to be applied."""
-        if self._state is _AWAITING_APPLY:
+        if self._ready_loop_state is _AWAITING_APPLY:
             return
-        self._state = _IDLE
+        self._ready_loop_state = _IDLE
         self._campaign_if_sole_voter()
         # Respond to the requests that waited before the next save begins. But if peers' entries make
         # one begin anyway, this member's proposals must join it, or a steady stream would starve them.
@@ -570,7 +572,7 @@ class RaftNode:
         return True
 
     def _notify_snapshot_recorded(self) -> None:
-        record, self._snapshot_record = self._snapshot_record, None
+        record, self._pending_snapshot_record = self._pending_snapshot_record, None
         if record is not None:
             record.recorded.callback(None)
 
@@ -589,8 +591,8 @@ class RaftNode:
             self._apply_committed(committed)
             if self.applied_index < self._last_dispatched_index and changes:
                 # A membership change must be applied before raft accepts the next one.
-                self._state = _AWAITING_APPLY
-        if self._state is not _AWAITING_APPLY:
+                self._ready_loop_state = _AWAITING_APPLY
+        if self._ready_loop_state is not _AWAITING_APPLY:
             self._advance()
         if committed:
             self.reads.applied_to(self.applied_index)
@@ -619,8 +621,8 @@ class RaftNode:
         self.applied_index, self.applied_term = index, term
         self.after_apply()
         self.reads.applied_to(index)
-        if self._state is _AWAITING_APPLY and index >= self._last_dispatched_index:
-            self._state = _PROCESSING
+        if self._ready_loop_state is _AWAITING_APPLY and index >= self._last_dispatched_index:
+            self._ready_loop_state = _PROCESSING
             self._advance()
             self._resume_ready_loop()
 
@@ -630,8 +632,8 @@ class RaftNode:
         elif self._unsent_messages:
             self._flush_messages()  # votes may depend on the membership that was just applied
         self._raft.advance()
-        if self._advance_callbacks:
-            advanced, self._advance_callbacks = self._advance_callbacks, []
+        if self._callbacks_after_advance:
+            advanced, self._callbacks_after_advance = self._callbacks_after_advance, []
             for callback in advanced:
                 callback()
 

@@ -19,11 +19,11 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.raft_internal_pb2 import AppliersSetRequest
-from twistedetcd.server.coordination.capabilities import has_started
+from twistedetcd.server.coordination.capabilities import has_ever_started
 from twistedetcd.server.coordination.peers import Peers
 from twistedetcd.server.wait import Waiter
 
-POLL_SECONDS = 2.0
+APPLIER_POLL_INTERVAL_SECONDS = 2.0
 RPC_TIMEOUT_SECONDS = 1.0
 APPLIERS_RPC = "appliers"
 """The peer RPC that returns a member's configured applier plugins, as text."""
@@ -72,7 +72,7 @@ class ApplierNegotiation:
         self._poll_timer = None
         if self._configured_appliers == self._cluster.appliers:
             return
-        self._poll_timer = self._clock.callLater(POLL_SECONDS, self._poll_members)
+        self._poll_timer = self._clock.callLater(APPLIER_POLL_INTERVAL_SECONDS, self._poll_members)
         others = [member for member in self._cluster.members if member.id != self._local_id]
         queries = [self._query_plugins(member.id) for member in others]
         DeferredList(queries).addCallback(self._handle_responses, others, self._poll_generation)
@@ -95,7 +95,7 @@ class ApplierNegotiation:
             member.name or f"{member.id:x}"
             for member, (_, plugins) in zip(others, results, strict=True)
             if plugins != self._configured_appliers
-            and (plugins is not None or has_started(member) or self._may_be_etcd(member))
+            and (plugins is not None or has_ever_started(member) or self._may_be_etcd(member))
         ]
         if differing:
             self._log_mismatch(", ".join(differing))

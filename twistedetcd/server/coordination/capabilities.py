@@ -29,7 +29,7 @@ from twistedetcd.errors import Code, EtcdError, NotCapableError
 from twistedetcd.server.coordination.peers import Peers
 
 RPC_TIMEOUT_SECONDS = 1.0
-POLL_SECONDS = 2.0
+CAPABILITY_POLL_SECONDS = 2.0
 """Interval at which members of an unknown or older release are asked again."""
 CAPABILITIES_RPC = "capabilities"
 """The peer RPC that returns a member's capabilities, separated by spaces."""
@@ -85,7 +85,7 @@ class Capabilities:
         self._peers = peers
         self._write_capabilities_file = saved.save
         self._peer_capabilities: dict[int, frozenset[str]] = {}
-        self._reporting_connection_times: dict[int, float | None] = {}
+        self._connected_since_at_last_reply: dict[int, float | None] = {}
         """For each member, the start time of the connection on which it last reported capabilities."""
         self._queries_in_flight: set[tuple[int, float | None]] = set()
         self._poll_timer: IDelayedCall | None = None
@@ -102,8 +102,10 @@ class Capabilities:
     def poll_outdated_members(self) -> None:
         """Poll the capabilities of members whose release is unknown or older, until all are up to date."""
         self.stop()
-        if outdated := [member for member in self._cluster.members if not self._is_up_to_date(member)]:
-            self._poll_timer = self._clock.callLater(POLL_SECONDS, self.poll_outdated_members)
+        if outdated := [
+            member for member in self._cluster.members if not self._has_current_capabilities(member)
+        ]:
+            self._poll_timer = self._clock.callLater(CAPABILITY_POLL_SECONDS, self.poll_outdated_members)
             for member in outdated:
                 self._query_capabilities(member.id)
 
@@ -136,7 +138,7 @@ class Capabilities:
             )
             for member in members:
                 known = self._peer_capabilities.get(member.id)
-                if known is None and silently_misapplied and has_started(member):
+                if known is None and silently_misapplied and has_ever_started(member):
                     raise NotCapableError(f"{_describe_member(member)} {_NEVER_REPLIED_MESSAGE}")
                 if known is not None and kind not in known:
                     raise NotCapableError(f"{_describe_member(member)} {_EARLIER_RELEASE_MESSAGE}")
@@ -184,16 +186,16 @@ class Capabilities:
             )
 
     def _has_reconnected(self, member: int) -> bool:
-        return self._peers.active_since(member) not in (None, self._reporting_connection_times.get(member))
+        return self._peers.active_since(member) not in (None, self._connected_since_at_last_reply.get(member))
 
-    def _is_up_to_date(self, member: Member) -> bool:
+    def _has_current_capabilities(self, member: Member) -> bool:
         known = self._peer_capabilities.get(member.id, ())
         return member.id == self._local_id or ETCD_CAPABILITY in known or _LOCAL_CAPABILITIES.issubset(known)
 
     def _should_await_reply(self, member: Member) -> bool:
         # A connected member is always asked again, because it may have been rolled back.
         connected = self._peers.active_since(member.id) is not None
-        return connected or (has_started(member) and not self._is_up_to_date(member))
+        return connected or (has_ever_started(member) and not self._has_current_capabilities(member))
 
     def _query_capabilities(self, member: int) -> Deferred[None]:
         reply = self._peers.ask(member, CAPABILITIES_RPC, b"", RPC_TIMEOUT_SECONDS)
@@ -203,7 +205,7 @@ class Capabilities:
     def _record_reply(self, names: frozenset[str] | None, member: int) -> None:
         if names is None:
             return
-        self._reporting_connection_times[member] = self._peers.active_since(member)
+        self._connected_since_at_last_reply[member] = self._peers.active_since(member)
         if ETCD_CAPABILITY in names:
             names = _ETCD_CAPABILITIES
         if names != self._peer_capabilities.get(member):
@@ -225,7 +227,7 @@ class Capabilities:
         self._log.warn("failed to save the capabilities file: {error}", error=failure.getErrorMessage())
 
 
-def has_started(member: Member) -> bool:
+def has_ever_started(member: Member) -> bool:
     """Return whether a member has ever run; it publishes its client URLs when it first joins."""
     return bool(member.client_urls)
 

@@ -14,7 +14,7 @@ from twistedetcd.errors import EtcdError
 from twistedetcd.server.coordination.peers import Peers, decode_uint64
 from twistedetcd.util.log_events import log_event, seconds
 
-POLL_SECONDS = 30.0
+DRIFT_CHECK_INTERVAL_SECONDS = 30.0
 RPC_TIMEOUT_SECONDS = 1.0
 DRIFT_WARNING_SECONDS = 1.0
 """Clock drift above which a warning is logged."""
@@ -43,7 +43,7 @@ class ClockDriftMonitor:
 
     def start(self) -> None:
         """Probe the peers' clocks now and at every interval."""
-        self._probe_timer = self._clock.callLater(POLL_SECONDS, self.start)
+        self._probe_timer = self._clock.callLater(DRIFT_CHECK_INTERVAL_SECONDS, self.start)
         for member in self._peer_ids():
             probe: Deferred[Any] = self._peers.ask(member, TIME_RPC, b"", RPC_TIMEOUT_SECONDS)
             probe.addCallback(self._check_drift, member, self._clock.seconds()).addErrback(self._probe_failed)

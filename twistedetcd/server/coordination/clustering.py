@@ -77,7 +77,7 @@ class Clustering:
         """When this member last learned of a new leader."""
         self._leaderless_since = -inf
         """When this member last lost its leader."""
-        self._removal_timer: IDelayedCall | None = None
+        self._stop_after_removal_timer: IDelayedCall | None = None
         self._node = node
         self.role = role
         self.peers = peers
@@ -116,7 +116,7 @@ class Clustering:
             self.etcd_members.may_be_etcd,
         )
         self._attribute_publisher = AttributePublisher(clock, identity, cluster, intake.propose_internal)
-        self._should_advance_ticks = options.advance_initial_ticks
+        self._should_advance_election_ticks = options.advance_initial_ticks
         self._election_tick_advancer = ElectionTickAdvancer(
             clock,
             self._count_connected_peers,
@@ -142,7 +142,7 @@ class Clustering:
         self.peers.start(self._node)
         self.members_changed()
         self._attribute_publisher.start()
-        if self._should_advance_ticks:
+        if self._should_advance_election_ticks:
             self._election_tick_advancer.start()
 
     def _is_connected(self, member: int) -> bool:
@@ -155,7 +155,7 @@ class Clustering:
         """Transfer leadership before shutdown; fires on success or after an election timeout."""
         return self._leadership_transfer.transfer_before_stop(self._node, self._election_timeout_seconds)
 
-    def halt(self) -> None:
+    def cancel_pending_operations(self) -> None:
         """Cancel the timers and fail pending transfers and membership changes, for shutdown."""
         self._election_tick_advancer.stop()
         self._attribute_publisher.stop()
@@ -164,15 +164,15 @@ class Clustering:
         self._applier_negotiation.stop()
         self._leadership_transfer.stop()
         self.membership.fail_all()
-        if self._removal_timer is not None:
-            self._removal_timer.cancel()
-            self._removal_timer = None
+        if self._stop_after_removal_timer is not None:
+            self._stop_after_removal_timer.cancel()
+            self._stop_after_removal_timer = None
 
     def stop(self) -> Deferred[None]:
         """Close the connections to other members; fires once none is left."""
         return self.peers.stop()
 
-    def expire(self, now: float) -> None:
+    def expire_membership_changes(self, now: float) -> None:
         """Fail changes of membership whose deadline has passed."""
         self.membership.expire(now, self.error_for_missed_deadline)
 
@@ -235,12 +235,12 @@ class Clustering:
         self.peers.members_changed()
         self.capabilities.poll_outdated_members()
         self.etcd_members.update()
-        if self._cluster.is_removed(self._local_id) and self._removal_timer is None:
+        if self._cluster.is_removed(self._local_id) and self._stop_after_removal_timer is None:
             # Stay up until the other members have learned that the removal is committed.
-            self._removal_timer = self._clock.callLater(
+            self._stop_after_removal_timer = self._clock.callLater(
                 self._election_timeout_seconds, self._stop_after_removal
             )
 
     def _stop_after_removal(self) -> None:
-        self._removal_timer = None
+        self._stop_after_removal_timer = None
         self.peers.removed()

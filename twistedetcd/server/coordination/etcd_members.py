@@ -20,14 +20,14 @@ from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.etcd_entries import is_bare_v2_request
-from twistedetcd.apply.etcd_hazards import EtcdHazard, hazard_of
+from twistedetcd.apply.etcd_hazards import EtcdHazard, etcd_hazard_of_entry
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.cluster.reconfig import quorum
 from twistedetcd.errors import Code, EtcdError, LearnerNotReadyError, NotCapableError
 from twistedetcd.raft.changebytes import decode_change
 from twistedetcd.raft.types import ConfChangeType, Entry, Message, MessageType
 from twistedetcd.server.consensus.raftnode import RaftNode
-from twistedetcd.server.coordination.capabilities import Capabilities, has_started
+from twistedetcd.server.coordination.capabilities import Capabilities, has_ever_started
 from twistedetcd.server.coordination.peers import RPC_TIMEOUT_SECONDS, Peers, decode_uint64
 
 PROPOSAL_REJECTED_RPC = "proposal-rejected"
@@ -58,7 +58,7 @@ class EtcdMembers:
         self.has_etcd_member = False
         capabilities.on_reply.append(self._on_capabilities_reply)
         peers.may_send_catch_up = self._may_send_catch_up
-        peers.may_send = self._may_send_message
+        peers.may_send_message = self._may_send_message
         peers.on_etcd_detected = capabilities.record_etcd_member
         peers.rpc_handlers[PROPOSAL_REJECTED_RPC] = self._handle_rejection_rpc
         node.on_tick.append(self._tick)
@@ -75,7 +75,7 @@ class EtcdMembers:
         if known is not None:
             return known
         voters = {voter.id for voter in self._cluster.voters}
-        return has_started(member) or len(voters & self._peers.connected()) < quorum(len(voters))
+        return has_ever_started(member) or len(voters & self._peers.connected()) < quorum(len(voters))
 
     def reject_if_any_etcd(self, reason: str) -> None:
         """Raise `NotCapableError` if any member may run Go etcd; ``reason`` describes the hazard."""
@@ -92,7 +92,7 @@ class EtcdMembers:
 
     async def check_promotion(self, learner: Member) -> None:
         """Raise `EtcdError` if promoting a learner would harm this mixed cluster."""
-        if self.may_be_etcd(learner) and (error := self._error_if_earlier_release()) is not None:
+        if self.may_be_etcd(learner) and (error := self._error_if_any_older_release()) is not None:
             raise error
         if self._has_etcd_voter() and not self._capabilities.is_etcd(learner.id):
             try:
@@ -111,7 +111,7 @@ class EtcdMembers:
     def _has_etcd_voter(self) -> bool:
         return self.has_etcd_member and any(map(self.may_be_etcd, self._cluster.voters))
 
-    def _error_if_earlier_release(self) -> NotCapableError | None:
+    def _error_if_any_older_release(self) -> NotCapableError | None:
         for member in self._capabilities.members_lacking(kinds.ETCD_TOKENS_CAPABILITY):
             return NotCapableError(
                 f"twistedetcd: member {_member_name(member)} runs an earlier release, which stops at "
@@ -123,8 +123,10 @@ class EtcdMembers:
         """Recompute whether any member may run Go etcd, and which members must get no raft messages."""
         members, appliers = self._cluster.members, self._cluster.appliers
         self.has_etcd_member = any(map(self.may_be_etcd, members))
-        self._node.intake.proposals.rejection_for = self._check_proposal if self.has_etcd_member else None
-        self._peers.may_propose = self._may_accept_proposal if self.has_etcd_member else None
+        self._node.intake.proposals.get_rejection_error = (
+            self._check_proposal if self.has_etcd_member else None
+        )
+        self._peers.may_accept_proposal = self._may_accept_proposal if self.has_etcd_member else None
         self._peers.etcd_peer_ids = {member.id for member in members if self._capabilities.is_etcd(member.id)}
         excluded = self._peers.etcd_peer_ids if appliers else set()
         for member_id in sorted(excluded - self._peers.excluded_peers):
@@ -144,22 +146,22 @@ class EtcdMembers:
         if etcd and sender not in etcd and self._cluster.learners:
             changes = decode_change(entry).as_v2().changes
             if any(change.type == ConfChangeType.ADD_LEARNER_NODE for change in changes):
-                self._log_once("dropping the addition of a second learner, which Go etcd may reject")
+                self._log_message_once("dropping the addition of a second learner, which Go etcd may reject")
                 return False
         return True
 
     def _check_proposal(self, data: bytes) -> EtcdError | None:
         """Return the error for a proposal that must not be appended, and report it to its origin."""
-        earlier = self._error_if_earlier_release() if kinds.is_from_etcd(data) else None
+        earlier = self._error_if_any_older_release() if kinds.is_encoded_by_go_etcd(data) else None
         if earlier is not None and (
             is_bare_v2_request(data) or kinds.decode(data).kind not in kinds.SUPPORTED_KINDS
         ):
-            self._log_once(f"dropping requests from an etcd member: {earlier.message}")
+            self._log_message_once(f"dropping requests from an etcd member: {earlier.message}")
             return earlier
-        hazard = hazard_of(data)
+        hazard = etcd_hazard_of_entry(data)
         error = None if hazard is None else self._error_if_any_etcd(hazard.value)
         if error is not None:
-            self._log_once(f"dropping transactions before they are appended: {error.message}")
+            self._log_message_once(f"dropping transactions before they are appended: {error.message}")
             self._report_rejection(kinds.request_id(data), error)
         return error
 
@@ -190,14 +192,14 @@ class EtcdMembers:
         if harmful.index <= self._node.applied_index:
             self._node.drop_applied_entries()
         else:
-            self._log_once(
+            self._log_message_once(
                 f"not sending entry {harmful.index} to member {message.to:x}, because it could harm Go etcd; "
                 "the member gets a snapshot once the others have committed the entry. Without a quorum, "
                 "start the stopped members, or run twistedetcd in place of this one"
             )
         return False
 
-    def _log_once(self, problem: str) -> None:
+    def _log_message_once(self, problem: str) -> None:
         if problem not in self._logged_messages:
             self._logged_messages.add(problem)
             self._log.warn("{problem}", problem=problem)
@@ -226,7 +228,7 @@ def _is_harmful_to_etcd(entry: Entry) -> bool:
     if entry.type or not entry.data:
         return False
     try:
-        return hazard_of(entry.data) not in (None, EtcdHazard.LOST_KEY)
+        return etcd_hazard_of_entry(entry.data) not in (None, EtcdHazard.LOST_KEY)
     except (DecodeError, ValueError):
         return False  # only etcd logs what this server cannot decode
 

@@ -44,7 +44,7 @@ PROMOTE_RPC = "promote"
 """The peer RPC that promotes a learner: takes its id in eight bytes and returns all members as JSON."""
 PROMOTE_WITH_TOKEN_RPC = "promote-with-token"
 """The peer RPC that promotes a learner on a Go etcd leader, which needs the client's auth token too."""
-TOKEN_LENGTH_MAX = 8192  # keeps that RPC within a transport's request limit
+AUTH_TOKEN_LENGTH_MAX = 8192  # keeps that RPC within a transport's request limit
 
 
 _CHANGE_TYPE_NAMES: dict[int, str] = {
@@ -89,7 +89,7 @@ class Membership:
         self._cluster = cluster
         self._local_id = node.raft.id
         self._peers = peers
-        self._new_request_id = node.intake.new_id
+        self._new_request_id = node.intake.new_request_id
         self._schedule_flush = node.intake.wake
         self._strict_reconfig_check = strict
         self._timeout_seconds = timeout_seconds
@@ -141,7 +141,7 @@ class Membership:
 
     async def _request_promotion(self, body: bytes, token: str | None) -> list[Member]:
         ask = self._peers.call_leader
-        if token and len(token) <= TOKEN_LENGTH_MAX:
+        if token and len(token) <= AUTH_TOKEN_LENGTH_MAX:
             try:
                 return _decode_members(
                     await ask(PROMOTE_WITH_TOKEN_RPC, body + token.encode(), at_most_once=True)
@@ -208,7 +208,7 @@ class Membership:
         if len(context) > CHANGE_CONTEXT_BYTES_MAX:
             return fail(RequestTooLargeError())
         if len(self._pending_changes) >= PENDING_CHANGES_MAX:
-            return fail(self._peers.refusals.refuse("membership_changes"))
+            return fail(self._peers.overload_rejections.refuse("membership_changes"))
         change = ConfChange(self._new_request_id(), kind, target_id, context)
         done: Deferred[None] = Deferred()
         self._pending_changes[change.id] = self._clock.seconds() + self._timeout_seconds, done

@@ -47,7 +47,7 @@ from twistedetcd.raft.types import (
     Snapshot,
 )
 from twistedetcd.server.consensus.raftnode import RaftNode
-from twistedetcd.server.refusals import Refusals
+from twistedetcd.server.refusals import OverloadRejections
 from twistedetcd.server.storage.snapshot_stats import SnapshotStats
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.util.log_events import log_event, seconds
@@ -67,7 +67,7 @@ _RETRYABLE_ERRORS = {
 FORWARDED_MESSAGE_TYPES = frozenset({MessageType.PROP, MessageType.READ_INDEX, MessageType.TRANSFER_LEADER})
 """Message types that a follower forwards to the leader with the original sender's id."""
 
-LEAVING_RPC = "leaving"
+SHUTDOWN_NOTICE_RPC = "leaving"
 """The peer RPC that announces the sender's shutdown. The first release does not support it."""
 IS_ETCD_RPC = "is-etcd"
 """The peer RPC that the transport makes on behalf of a Go etcd member, before it delivers its messages."""
@@ -81,18 +81,18 @@ class PeerHooks(NamedTuple):
     What `Peers` needs from the rest of its member.
 
     Attributes:
-        wake: Schedules a raft flush for the end of this reactor turn.
-        flush_now: Like ``wake``, but may flush immediately, because a peer is waiting.
-        lead: Returns the leader's id, or 0.
-        removed: Called when a peer reports that this member was removed.
-        validate: Returns a forwarded proposal as it may enter the log, or ``None`` to drop it.
+        schedule_flush: Schedules a raft flush for the end of this reactor turn.
+        flush_now: Like ``schedule_flush``, but may flush immediately, because a peer is waiting.
+        get_leader_id: Returns the leader's id, or 0.
+        on_member_removed: Called when a peer reports that this member was removed.
+        validate_proposal: Returns a forwarded proposal as it may enter the log, or ``None`` to drop it.
     """
 
-    wake: Callable[[], None]
+    schedule_flush: Callable[[], None]
     flush_now: Callable[[], None]
-    lead: Callable[[], int]
-    removed: Callable[[], None]
-    validate: Callable[[Entry], Entry | None]
+    get_leader_id: Callable[[], int]
+    on_member_removed: Callable[[], None]
+    validate_proposal: Callable[[Entry], Entry | None]
 
 
 @implementer(IRaftReceiver)
@@ -108,9 +108,9 @@ class Peers:
         snapshot_send_stats: Statistics of outgoing snapshots, by member id.
         excluded_peers: The members with which no raft messages are exchanged.
         may_send_catch_up: Returns whether a snapshot, or an append of already applied entries, may be sent.
-        etcd_peer_ids: The members whose messages need ``may_send``; a superset of ``excluded_peers``.
-        may_send: Returns whether a message may be sent to a guarded member.
-        may_propose: If set, returns whether a proposal that the given member forwarded may be appended.
+        etcd_peer_ids: The members whose messages need ``may_send_message``; a superset of ``excluded_peers``.
+        may_send_message: Returns whether a message may be sent to a guarded member.
+        may_accept_proposal: If set, returns whether a proposal forwarded by the given member may be appended.
         on_etcd_detected: Called with a member that the transport has identified as Go etcd.
     """
 
@@ -125,9 +125,9 @@ class Peers:
         snapshot_transfer: SnapshotTransfer,
         hooks: PeerHooks,
         request_timeout_seconds: float,
-        refusals: Refusals,
+        refusals: OverloadRejections,
     ) -> None:
-        self.refusals = refusals
+        self.overload_rejections = refusals
         self._clock = clock
         self._transport = IPeerTransport(transport)
         self.member_id, self.cluster_id = identity
@@ -139,7 +139,7 @@ class Peers:
             self._on_removed,
             self._validate_proposal,
         ) = hooks
-        self._has_stepped_messages = False
+        self._has_unflushed_raft_messages = False
         self._request_timeout_seconds = request_timeout_seconds
         self._node: RaftNode | None = None
         self._snapshot_transfer = snapshot_transfer
@@ -159,8 +159,8 @@ class Peers:
         self.excluded_peers: set[int] = set()
         self.may_send_catch_up: Callable[[Message], bool] = lambda message: True
         self.etcd_peer_ids: set[int] = set()
-        self.may_send: Callable[[Message], bool] = lambda message: True
-        self.may_propose: Callable[[int, Entry], bool] | None = None
+        self.may_send_message: Callable[[Message], bool] = lambda message: True
+        self.may_accept_proposal: Callable[[int, Entry], bool] | None = None
         self.on_etcd_detected: Callable[[int], None] = lambda member: None
 
     # Lifecycle.
@@ -176,7 +176,7 @@ class Peers:
         self._stopped = True
         return self._transport.stop()
 
-    def leave(self) -> None:
+    def announce_shutdown(self) -> None:
         """
         Announce this member's shutdown to its peers.
 
@@ -184,7 +184,7 @@ class Peers:
         """
         self._is_leaving = True
         for peer_id in () if self._stopped else self._peer_urls:
-            self.ask(peer_id, LEAVING_RPC, b"", RPC_TIMEOUT_SECONDS).addErrback(
+            self.ask(peer_id, SHUTDOWN_NOTICE_RPC, b"", RPC_TIMEOUT_SECONDS).addErrback(
                 lambda failure: failure.trap(EtcdError)
             )
 
@@ -277,7 +277,7 @@ class Peers:
             and not self.may_send_catch_up(message)
         ):
             return True
-        return message.to in self.etcd_peer_ids and not self.may_send(message)
+        return message.to in self.etcd_peer_ids and not self.may_send_message(message)
 
     def _send_snapshot(self, message: Message) -> None:
         deadline, _ = self._snapshot_backoff.get(message.to, (-inf, 0.0))
@@ -368,8 +368,8 @@ class Peers:
             return
         if message.type is MessageType.PROP:
             entries = tuple(filter(None, map(self._validate_proposal, message.entries)))
-            if self.may_propose is not None:
-                entries = tuple(entry for entry in entries if self.may_propose(message.sender, entry))
+            if self.may_accept_proposal is not None:
+                entries = tuple(entry for entry in entries if self.may_accept_proposal(message.sender, entry))
             if not entries:
                 return
             message = message._replace(entries=entries)
@@ -377,14 +377,14 @@ class Peers:
 
     def received(self) -> None:
         """Process the Raft work that results from a batch of received messages."""
-        if self._has_stepped_messages:
-            self._has_stepped_messages = False
+        if self._has_unflushed_raft_messages:
+            self._has_unflushed_raft_messages = False
             self._flush_raft_now()
 
     def _step_raft_node(self, message: Message) -> None:
         if self._node is not None and not self._stopped and message.sender not in self.excluded_peers:
             self._node.step(message)
-            self._has_stepped_messages = True
+            self._has_unflushed_raft_messages = True
 
     def _snapshot_received(self, message: Message) -> None:
         self._step_raft_node(message)
@@ -401,7 +401,7 @@ class Peers:
         try:
             return self._snapshot_transfer.sink(message, self._snapshot_received)
         except TooManyRequestsError:
-            raise self.refusals.refuse("incoming_snapshots") from None
+            raise self.overload_rejections.refuse("incoming_snapshots") from None
 
     def unreachable(self, member: int) -> None:
         """Report to Raft that messages to a peer were lost."""
@@ -423,7 +423,7 @@ class Peers:
         """Dispatch a peer RPC to its handler and return a Deferred of the response body."""
         if self._stopped:
             return fail(StoppedError())
-        if kind == LEAVING_RPC:
+        if kind == SHUTDOWN_NOTICE_RPC:
             since = self.active_since(sender)
             if since is not None:
                 self._leaving_peers[sender] = since
@@ -457,7 +457,7 @@ class Peers:
             TooManyRequestsError: Too many RPCs are in flight.
         """
         if self._leader_rpcs_in_flight >= LEADER_RPCS_MAX:
-            return fail(self.refusals.refuse("leader_queries"))
+            return fail(self.overload_rejections.refuse("leader_queries"))
         self._leader_rpcs_in_flight += 1
         deadline = self._clock.seconds() + self._request_timeout_seconds
         return Deferred.fromCoroutine(

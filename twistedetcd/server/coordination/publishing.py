@@ -15,7 +15,7 @@ from twistedetcd.pb.membership_pb2 import ClusterMemberAttrSetRequest
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
 
-RETRY_SECONDS = 1.0
+PUBLISH_RETRY_SECONDS = 1.0
 """Initial delay before proposing again. It doubles, because installing a snapshot can take minutes."""
 
 
@@ -36,7 +36,7 @@ class AttributePublisher:
         self._cluster = cluster
         self._propose = propose
         self._retry_timer: IDelayedCall | None = None
-        self._retry_seconds = RETRY_SECONDS
+        self._retry_seconds = PUBLISH_RETRY_SECONDS
         self._stopped = self._has_logged_published = False
 
     @property
@@ -59,9 +59,9 @@ class AttributePublisher:
 
     def on_leader_changed(self) -> None:
         """Reset the backoff, because a proposal sent to the previous leader may be lost."""
-        self._retry_seconds = RETRY_SECONDS
+        self._retry_seconds = PUBLISH_RETRY_SECONDS
         if self._retry_timer is not None:
-            self._retry_timer.reset(RETRY_SECONDS)
+            self._retry_timer.reset(PUBLISH_RETRY_SECONDS)
 
     def stop(self) -> None:
         """Stop retrying the proposal that publishes the member's attributes."""

@@ -11,9 +11,9 @@ from collections.abc import Callable
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-POLL_SECONDS = 0.05
+PEER_POLL_INTERVAL_SECONDS = 0.05
 """Interval between checks for connected peers."""
-POLL_TIMEOUT_SECONDS = 5.0
+PEER_WAIT_TIMEOUT_SECONDS = 5.0
 """Time after which the checks for connected peers stop."""
 
 
@@ -36,8 +36,8 @@ class ElectionTickAdvancer:
 
     def start(self) -> None:
         """Start polling for connected peers."""
-        self._poll_deadline = self._clock.seconds() + POLL_TIMEOUT_SECONDS
-        self._poll_timer = self._clock.callLater(POLL_SECONDS, self._poll_connected_peers)
+        self._poll_deadline = self._clock.seconds() + PEER_WAIT_TIMEOUT_SECONDS
+        self._poll_timer = self._clock.callLater(PEER_POLL_INTERVAL_SECONDS, self._poll_connected_peers)
 
     def stop(self) -> None:
         """Stop polling for connected peers."""
@@ -52,4 +52,4 @@ class ElectionTickAdvancer:
         if self._count_connected_peers() > 1:
             self._advance_ticks()
         else:
-            self._poll_timer = self._clock.callLater(POLL_SECONDS, self._poll_connected_peers)
+            self._poll_timer = self._clock.callLater(PEER_POLL_INTERVAL_SECONDS, self._poll_connected_peers)

@@ -25,7 +25,7 @@ from twistedetcd.server.coordination.peers import Peers
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
 
-POLL_SECONDS = 4.0
+VERSION_POLL_SECONDS = 4.0
 RPC_TIMEOUT_SECONDS = 1.0
 VERSION_RPC = "version"
 """The peer RPC that returns a member's server version, as text."""
@@ -107,7 +107,7 @@ class VersionMonitor:
             self._poll_timer = None
 
     def _poll_member_versions(self) -> None:
-        self._poll_timer = self._clock.callLater(POLL_SECONDS, self._poll_member_versions)
+        self._poll_timer = self._clock.callLater(VERSION_POLL_SECONDS, self._poll_member_versions)
         others = [member.id for member in self._cluster.members if member.id != self._local_id]
         queries = [self._query_version(member_id) for member_id in others]
         DeferredList(queries).addCallback(self._handle_responses, others, self._poll_generation)

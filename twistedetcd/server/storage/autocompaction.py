@@ -22,13 +22,13 @@ from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
 
 REVISION_POLL_SECONDS = 300.0
-INTERVAL_SECONDS_MAX = 3600.0
+COMPACTION_INTERVAL_SECONDS_MAX = 3600.0
 """The longest time between two compactions."""
-SAMPLES_PER_INTERVAL = 10
+REVISION_SAMPLES_PER_INTERVAL = 10
 """Number of revision samples per compaction interval."""
 
 
-class Retention(NamedTuple):
+class CompactionRetention(NamedTuple):
     """How much revision history auto-compaction keeps, in seconds or revisions; the other field is 0."""
 
     seconds: float = 0.0
@@ -43,7 +43,7 @@ class AutoCompaction:
     def __init__(
         self,
         clock: IReactorTime,
-        retention: Retention,
+        retention: CompactionRetention,
         revision: Callable[[], int],
         propose: Callable[[str, Message, Waiter | None], None],
     ) -> None:
@@ -54,8 +54,10 @@ class AutoCompaction:
         self._poll_timer: IDelayedCall | None = None
         self._last_compacted_revision = 0
         """The last revision that was compacted."""
-        interval = min(retention.seconds, INTERVAL_SECONDS_MAX)
-        self._poll_seconds = interval / SAMPLES_PER_INTERVAL if retention.seconds else REVISION_POLL_SECONDS
+        interval = min(retention.seconds, COMPACTION_INTERVAL_SECONDS_MAX)
+        self._poll_seconds = (
+            interval / REVISION_SAMPLES_PER_INTERVAL if retention.seconds else REVISION_POLL_SECONDS
+        )
         self._interval_seconds = interval
         self._next_compaction_at = 0.0
         kept = int(retention.seconds / self._poll_seconds) + 1 if retention.seconds else 1

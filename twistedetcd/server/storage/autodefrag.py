@@ -15,7 +15,7 @@ from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.server.member import StorageComponents
 from twistedetcd.util.log_events import log_event
 
-POLL_SECONDS = 1.0
+COMPACTION_POLL_SECONDS = 1.0
 DATABASE_BYTES_MIN = 32 * 1024 * 1024
 COOLDOWN_SECONDS = 600.0
 COOLDOWN_SECONDS_MAX = 6 * 3600.0
@@ -46,7 +46,7 @@ class AutoDefragmentation:
 
     def start(self) -> None:
         """Start watching for finished compactions."""
-        self._poll_loop.start(POLL_SECONDS, now=False)
+        self._poll_loop.start(COMPACTION_POLL_SECONDS, now=False)
 
     def stop(self) -> None:
         """Stop checking whether the database needs defragmentation."""
@@ -55,7 +55,7 @@ class AutoDefragmentation:
 
     def _poll_for_compaction(self) -> Deferred[None] | None:
         if (
-            self._storage.compactions.finished_at == self._last_handled_compaction_at
+            self._storage.compactions.last_finished_at == self._last_handled_compaction_at
             or self._now() < self._earliest_next_run_at
         ):
             return None
@@ -63,7 +63,7 @@ class AutoDefragmentation:
 
     async def _defragment_if_needed(self) -> None:
         storage = self._storage
-        finished_at = storage.compactions.finished_at
+        finished_at = storage.compactions.last_finished_at
         await storage.committer.flush()  # pages are free only once the deletions are committed
         if storage.defragmentation is not None and self._is_fragmented():
             await storage.defragmentation.run()

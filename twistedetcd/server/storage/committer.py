@@ -156,7 +156,7 @@ class Committer:
         else:
             self.commit_if_full()
 
-    def hold(self) -> Deferred[None]:
+    def flush_and_pause(self) -> Deferred[None]:
         """Flush, then suspend commits until `resume`; fires once the caller may write to the backend."""
         return self.flush().addCallback(self._pause_commits)
 
@@ -164,7 +164,7 @@ class Committer:
         self._is_paused, self._commit_started_at = True, self._clock.seconds()
 
     def resume(self) -> None:
-        """Resume commits after `hold`. The buffered writes may have been discarded meanwhile."""
+        """Resume commits after `flush_and_pause`. The buffered writes may have been discarded meanwhile."""
         self._is_paused = False
         if self._next_commit_waiters and not self._write_buffer.operations:
             waiting, self._next_commit_waiters = self._next_commit_waiters, []

@@ -106,7 +106,7 @@ class Defragmentation:
         self._completion_waiters: list[Deferred[None]] = []
         self._stopped = False
         self.running = False
-        self.times = defragmentation_histogram()
+        self.duration_histogram = defragmentation_histogram()
 
     def run(self) -> Deferred[None]:
         """
@@ -162,7 +162,7 @@ class Defragmentation:
             raise
         finally:
             view.close()
-        self.times.add(self._now() - began)
+        self.duration_histogram.add(self._now() - began)
         log_event(
             self._log.info,
             "finished defragmenting",
@@ -172,7 +172,7 @@ class Defragmentation:
         )
 
     def _begin_copy(self) -> Deferred[IReadTransaction]:
-        return self._committer.hold().addCallback(self._open_read_transaction)
+        return self._committer.flush_and_pause().addCallback(self._open_read_transaction)
 
     def _open_read_transaction(self, _: None) -> IReadTransaction:
         """Open a read transaction on the idle backend, and start recording later writes."""
@@ -205,7 +205,7 @@ class Defragmentation:
     async def _swap_backends(
         self, new_backend: IBackend, replacement: ReplacementStore, write: Callable[[Batch], None]
     ) -> None:
-        await self._committer.hold()
+        await self._committer.flush_and_pause()
         try:
             await self._replay_recorded_writes(write)
             await self._run_in_worker(replacement.make_active)

@@ -33,7 +33,7 @@ class Quota:
         self, bytes_max: int | None, request_bytes_max: int, size: Callable[[], int], reported_bytes: int = 0
     ) -> None:
         self.bytes_max = bytes_max
-        self.reported_bytes = reported_bytes or bytes_max or 0
+        self.reported_quota_bytes = reported_bytes or bytes_max or 0
         self._request_bytes_max = self.entry_bytes_max = request_bytes_max
         self._get_store_bytes = size
         self._free_bytes = 0
@@ -61,7 +61,7 @@ class Quota:
         if self.is_nearly_full != was_near:
             _notify_listeners(self.on_nearly_full)
 
-    def spend(self, added: int) -> None:
+    def deduct_free_bytes(self, added: int) -> None:
         """Deduct a write's estimated size from the free space."""
         self._free_bytes -= added
         if added and self._free_bytes <= 0:

@@ -12,7 +12,7 @@ class SnapshotStats:
 
     def __init__(self) -> None:
         self.in_flight = self.succeeded = self.failed = 0
-        self.times = _new_histogram()
+        self.duration_histogram = _new_histogram()
 
     def begin(self) -> None:
         """Record the start of a snapshot transfer."""
@@ -23,7 +23,7 @@ class SnapshotStats:
         self.in_flight -= 1
         if succeeded:
             self.succeeded += 1
-            self.times.add(seconds)
+            self.duration_histogram.add(seconds)
         else:
             self.failed += 1
 
@@ -32,7 +32,7 @@ def merge_histograms(all_stats: Iterable[SnapshotStats]) -> Histogram:
     """Return the combined histogram of snapshot transfer durations."""
     combined = _new_histogram()
     for stats in all_stats:
-        combined.merge(stats.times)
+        combined.merge(stats.duration_histogram)
     return combined
 
 

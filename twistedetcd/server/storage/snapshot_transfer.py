@@ -78,14 +78,14 @@ class ReplicatedStateHooks(NamedTuple):
     The replicated state that database snapshots are taken of and installed into.
 
     Attributes:
-        describe: Returns the raft snapshot that matches a read transaction.
+        build_raft_snapshot: Returns the raft snapshot that matches a read transaction.
         reload: Loads the backend's state; its result activates that state, and returns its index and term.
-        applied: Returns the last applied index.
+        get_applied_index: Returns the last applied index.
     """
 
-    describe: Callable[[IReadTransaction], Snapshot]
+    build_raft_snapshot: Callable[[IReadTransaction], Snapshot]
     reload: Callable[[], Work[Callable[[], tuple[int, int]]]]
-    applied: Callable[[], int]
+    get_applied_index: Callable[[], int]
 
 
 class SnapshotTransfer:
@@ -97,9 +97,9 @@ class SnapshotTransfer:
             unless they fit in the store's directory.
 
     Attributes:
-        on_loaded: Called with the result of `ReplicatedStateHooks.reload`.
+        on_snapshot_loaded: Called with the result of `ReplicatedStateHooks.reload`.
         receive_stats: Statistics of incoming snapshots, by sender id.
-        download_times: Duration of snapshot downloads by clients.
+        download_duration_histogram: Duration of snapshot downloads by clients.
     """
 
     _log = Logger()
@@ -121,11 +121,11 @@ class SnapshotTransfer:
         self._scheduler = Scheduler(clock)
         self._replicated_state = replica
         self._now = clock.seconds
-        self.on_loaded: list[Callable[[Callable[[], tuple[int, int]]], None]] = []
+        self.on_snapshot_loaded: list[Callable[[Callable[[], tuple[int, int]]], None]] = []
         self._require_space = require_space
         self.receive_stats: dict[int, SnapshotStats] = {}
         self.is_installing = False
-        self.download_times = Histogram(0.01, 2, 17)
+        self.download_duration_histogram = Histogram(0.01, 2, 17)
         self._snapshot_lock = DeferredLock()
         self._incoming_snapshot_count = 0
 
@@ -155,7 +155,7 @@ class SnapshotTransfer:
             self._flush_and_open_view
         )  # not during an installation
         try:
-            snapshot = self._replicated_state.describe(view)
+            snapshot = self._replicated_state.build_raft_snapshot(view)
             image: IImage = await self._scheduler.run(self._db_snapshots.prepare_snapshot(view))
         except BaseException:
             view.close()
@@ -225,10 +225,10 @@ class SnapshotTransfer:
         log_event(
             self._log.info,
             "applying snapshot",
-            current_applied_index=self._replicated_state.applied(),
+            current_applied_index=self._replicated_state.get_applied_index(),
             incoming_leader_snapshot_index=index,
         )
-        await self._committer.hold()
+        await self._committer.flush_and_pause()
         batches = self._db_snapshots.install(self._backend, snapshot.index)
         try:
             while await self._run_in_writer(lambda: next(batches, self) is not self):
@@ -237,7 +237,7 @@ class SnapshotTransfer:
         finally:
             batches.close()
         activate = await self._scheduler.run(self._replicated_state.reload())
-        for loaded in self.on_loaded:
+        for loaded in self.on_snapshot_loaded:
             loaded(activate)
         self._committer.resume()
         self.is_installing = False
@@ -254,7 +254,7 @@ class SnapshotTransfer:
         if not self._backend.durable:
             return succeed(None)  # a restart rebuilds this backend from a received snapshot
         return self._run_in_worker(
-            lambda: self._db_snapshots.remove_applied_snapshots(self._replicated_state.applied())
+            lambda: self._db_snapshots.remove_applied_snapshots(self._replicated_state.get_applied_index())
         )
 
 

@@ -39,19 +39,19 @@ class SnapshotSource(NamedTuple):
     The parts of a member that a raft snapshot involves.
 
     Attributes:
-        applied: Returns the last applied index.
-        log_bytes: Returns the size of the entries read and saved since startup.
-        state: Returns the snapshot at the last applied entry; called only between entries.
-        commit: Makes the backend durable up to that entry.
-        record: Records a durable snapshot in the WAL.
+        get_applied_index: Returns the last applied index.
+        get_wal_entry_bytes: Returns the size of the entries read and saved since startup.
+        build_snapshot: Returns the snapshot at the last applied entry; called only between entries.
+        commit_backend: Makes the backend durable up to that entry.
+        record_in_wal: Records a durable snapshot in the WAL.
         purge_db_snapshots: Removes the received database snapshots that are obsolete.
     """
 
-    applied: Callable[[], int]
-    log_bytes: Callable[[], int]
-    state: Callable[[], Snapshot]
-    commit: Callable[[], Deferred[None]]
-    record: Callable[[Snapshot], Deferred[None]]
+    get_applied_index: Callable[[], int]
+    get_wal_entry_bytes: Callable[[], int]
+    build_snapshot: Callable[[], Snapshot]
+    commit_backend: Callable[[], Deferred[None]]
+    record_in_wal: Callable[[Snapshot], Deferred[None]]
     purge_db_snapshots: Callable[[], Deferred[None]]
 
 
@@ -111,7 +111,7 @@ class RaftSnapshotManager:
         self._lock = DeferredLock()
         self._purge_timer: IDelayedCall | None = None
         self._stopped = False
-        self.save_times = disk_latency_histogram()
+        self.save_duration_histogram = disk_latency_histogram()
 
     def start(self) -> None:
         """Start periodic purging."""
@@ -129,7 +129,8 @@ class RaftSnapshotManager:
         """Take a snapshot if it is due."""
         source = self._snapshot_source
         if (
-            source.applied() > self._next_snapshot_index or source.log_bytes() > self._next_snapshot_log_bytes
+            source.get_applied_index() > self._next_snapshot_index
+            or source.get_wal_entry_bytes() > self._next_snapshot_log_bytes
         ) and not self._stopped:
             self._next_snapshot_index = self._next_snapshot_log_bytes = _NEVER_SNAPSHOT_THRESHOLD
             self._lock.run(self._start_snapshot)
@@ -140,14 +141,17 @@ class RaftSnapshotManager:
     async def _take_snapshot(self) -> None:
         if self._stopped:
             return
-        snapshot, log_bytes = self._snapshot_source.state(), self._snapshot_source.log_bytes()
-        await self._snapshot_source.commit()
+        snapshot, log_bytes = (
+            self._snapshot_source.build_snapshot(),
+            self._snapshot_source.get_wal_entry_bytes(),
+        )
+        await self._snapshot_source.commit_backend()
         if not self._stopped:
             began = self._clock.seconds()
             await self._run_in_worker(lambda: self._snapshotter.save(snapshot))
-            self.save_times.add(self._clock.seconds() - began)
+            self.save_duration_histogram.add(self._clock.seconds() - began)
         if not self._stopped:
-            await self._snapshot_source.record(snapshot)
+            await self._snapshot_source.record_in_wal(snapshot)
             self._wal.release_to(snapshot.index)
             self.snapshot_index = snapshot.index
             self._next_snapshot_index = snapshot.index + (self._entries_per_snapshot or 0)

@@ -42,7 +42,7 @@ class ModelView(Protocol):
     def has_lease(self, lease: int) -> bool:
         """Return whether the lease exists."""
 
-    def keys_of(self, lease: int) -> Iterable[bytes]:
+    def keys_of_lease(self, lease: int) -> Iterable[bytes]:
         """Return the keys attached to a lease."""
 
 
@@ -184,7 +184,7 @@ class DryRun:
     def _run_lease_revoke(self, request: LeaseRevokeRequest) -> LeaseRevokeResponse:
         if not self._model_view.has_lease(request.ID):
             raise LeaseNotFoundError
-        self._delete_keys(sorted(self._model_view.keys_of(request.ID)))
+        self._delete_keys(sorted(self._model_view.keys_of_lease(request.ID)))
         return LeaseRevokeResponse(header=self._response_header())
 
     # Transactions.

@@ -17,12 +17,12 @@ class ExpectedEvent(NamedTuple):
     Attributes:
         event: The event, without ``prev_kv``.
         previous: The expected ``prev_kv``; ``None`` if the event creates the key.
-        superseded: Whether the same revision changes the key again, so that compaction may drop this event.
+        superseded_in_revision: Whether the key changes again, so that compaction may drop this event.
     """
 
     event: Event
     previous: KeyValue | None
-    superseded: bool
+    superseded_in_revision: bool
 
     @property
     def revision(self) -> int:

@@ -121,7 +121,7 @@ class Watch:
                 return response.compact_revision
             if response.events and not response.fragment:
                 following = max(following, response.events[-1].kv.mod_revision + 1)
-            elif is_progress(response):
+            elif is_progress_notification(response):
                 following = max(following, response.header.revision + 1)
         return following
 
@@ -130,7 +130,7 @@ class Watch:
         return f"{self.client} {self.called_at:g} Watch {request}: {len(self.received)} responses"
 
 
-def is_progress(response: WatchResponse) -> bool:
+def is_progress_notification(response: WatchResponse) -> bool:
     """Return whether a watch response is a progress notification."""
     return not (response.events or response.created or response.canceled)
 

@@ -70,8 +70,8 @@ class _AttachedKey(NamedTuple):
     """A key version attached to a lease, with the change that wrote it and the one that replaced it."""
 
     key: bytes
-    since: Change
-    until: Change | None
+    attaching_change: Change
+    detaching_change: Change | None
 
 
 def check_leases(
@@ -223,12 +223,12 @@ def _check_late_expiry(
         if deadline >= led_until:
             continue
         for record in records:
-            if record.until is None:
+            if record.detaching_change is None:
                 exists_until = inf
-            elif record.until.at is not None:
-                exists_until = record.until.at
+            elif record.detaching_change.at is not None:
+                exists_until = record.detaching_change.at
             else:
-                exists_until = timeline.earliest_commit_time(record.until.revision)
+                exists_until = timeline.earliest_commit_time(record.detaching_change.revision)
             if exists_until > deadline:
                 text = f"key {record.key!r} outlived its lease, which had to expire by time {deadline:g}"
                 yield Violation(Rule.LEASE_ENDS, text, [lease.renewals[-1].operation])
@@ -257,8 +257,10 @@ def _check_attached_keys(
         for revision, revoke in removals:
             regranted = lease not in leases or leases[lease].grant_count > 1
             for record in attached.get(lease, ()):
-                survived = record.since.revision <= revision
-                survived = survived and (record.until is None or record.until.revision > revision)
-                if survived or (record.since.revision > revision and not regranted):
+                survived = record.attaching_change.revision <= revision
+                survived = survived and (
+                    record.detaching_change is None or record.detaching_change.revision > revision
+                )
+                if survived or (record.attaching_change.revision > revision and not regranted):
                     text = f"{record.key!r} is attached to lease {lease:x}, removed at revision {revision}"
                     yield Violation(Rule.LEASE_KEYS, text, [revoke] if revoke is not None else [])

@@ -25,7 +25,7 @@ from twistedetcd.testing.checks.history import Change, Operation, Witness
 from twistedetcd.testing.checks.model import ReferenceModel
 from twistedetcd.testing.checks.rules import Rule, Violation
 from twistedetcd.testing.checks.timeline import CommitTimeline, RunningMaximum
-from twistedetcd.testing.checks.unwitnessed import check_records
+from twistedetcd.testing.checks.unwitnessed import check_reads_without_witness
 
 
 class LinearizabilityResult(NamedTuple):
@@ -83,7 +83,7 @@ class _HistoryReplayer:
         first, last = self._witness.base_revision, self._witness.revision
         unwitnessed = [operation for operation in self._operations if 0 < operation.revision <= first]
         if first > 1:
-            self._violations += check_records(unwitnessed)
+            self._violations += check_reads_without_witness(unwitnessed)
         for read_only in self._read_only_operations[first] if self._witness.base or first == 1 else ():
             self._check_read_only_operation(read_only)
         for change in self._witness.changes:

@@ -18,19 +18,19 @@ class LockHolding(NamedTuple):
     A client's belief that it holds a lock at some revision.
 
     Attributes:
-        line: The common prefix of the keys of all clients that wait for the lock.
+        lock_prefix: The common prefix of the keys of all clients that wait for the lock.
         key: The client's own key.
         revision: The revision of the response that indicated the acquisition.
         record: The object to print in a violation report.
     """
 
-    line: bytes
+    lock_prefix: bytes
     key: bytes
     revision: int
     record: object
 
 
-def holdings(operations: Sequence[Operation]) -> list[LockHolding]:
+def lock_holdings(operations: Sequence[Operation]) -> list[LockHolding]:
     """Return a `LockHolding` for each successful Lock RPC."""
     return [
         LockHolding(
@@ -46,7 +46,7 @@ class _LockQueueEntry(NamedTuple):
 
     created_revision: int
     key: bytes
-    deleted: int | None
+    deleted_revision: int | None
 
 
 def check_locks(held: Sequence[LockHolding], witness: Witness) -> Iterator[Violation]:
@@ -58,9 +58,9 @@ def check_locks(held: Sequence[LockHolding], witness: Witness) -> Iterator[Viola
     by_prefix: defaultdict[bytes, list[LockHolding]] = defaultdict(list)
     for holding in held:
         if witness.base_revision <= holding.revision <= witness.revision:
-            by_prefix[holding.line].append(holding)
-    for line, members in by_prefix.items():
-        entries = list(_lock_queue_entries(line, witness))
+            by_prefix[holding.lock_prefix].append(holding)
+    for lock_prefix, members in by_prefix.items():
+        entries = list(_lock_queue_entries(lock_prefix, witness))
         holders: list[tuple[int, _LockQueueEntry, LockHolding]] = []
         for holding in members:
             existing = [entry for entry in entries if _exists_at_revision(entry, holding.revision)]
@@ -86,19 +86,21 @@ def _check_overlapping_holders(
         if longest is not None and longest[1] != entry and _exists_at_revision(longest[1], revision):
             text = f"{longest[1].key!r} and {entry.key!r} both hold the lock at revision {revision}"
             yield Violation(Rule.ONE_HOLDER, text, [longest[2].record, holding.record])
-        longest = max(longest or holder, holder, key=lambda one: one[1].deleted or inf)
+        longest = max(longest or holder, holder, key=lambda one: one[1].deleted_revision or inf)
 
 
 def _exists_at_revision(entry: _LockQueueEntry, revision: int) -> bool:
-    return entry.created_revision <= revision and (entry.deleted is None or revision < entry.deleted)
+    return entry.created_revision <= revision and (
+        entry.deleted_revision is None or revision < entry.deleted_revision
+    )
 
 
-def _lock_queue_entries(line: bytes, witness: Witness) -> Iterator[_LockQueueEntry]:
-    since = {item.key: item.create_revision for item in witness.base if item.key.startswith(line)}
+def _lock_queue_entries(lock_prefix: bytes, witness: Witness) -> Iterator[_LockQueueEntry]:
+    since = {item.key: item.create_revision for item in witness.base if item.key.startswith(lock_prefix)}
     for change in witness.changes:
         for event in change.events:
             key = event.kv.key
-            if not key.startswith(line):
+            if not key.startswith(lock_prefix):
                 continue
             if event.type == Event.PUT:
                 since.setdefault(key, event.kv.create_revision)

@@ -75,7 +75,7 @@ class ReferenceModel:
         """Return whether the lease exists; always true without ``strict_leases``."""
         return self._granted_leases is None or lease in self._granted_leases
 
-    def keys_of(self, lease: int) -> Collection[bytes]:
+    def keys_of_lease(self, lease: int) -> Collection[bytes]:
         """Return the keys attached to a lease."""
         return self._keys_by_lease.get(lease, ())
 

@@ -11,7 +11,7 @@ from twistedetcd.testing.checks.rules import Rule, Violation
 from twistedetcd.testing.checks.timeline import RunningMaximum
 
 
-def check_monotonic(operations: Sequence[Operation]) -> Iterator[Violation]:
+def check_monotonic_revisions(operations: Sequence[Operation]) -> Iterator[Violation]:
     """
     Check each response's revision against those that the client had received before the call.
 

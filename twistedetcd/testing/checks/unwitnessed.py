@@ -12,7 +12,7 @@ from twistedetcd.testing.checks.history import Operation
 from twistedetcd.testing.checks.rules import Rule, Violation
 
 
-def check_records(operations: Sequence[Operation]) -> Iterator[Violation]:
+def check_reads_without_witness(operations: Sequence[Operation]) -> Iterator[Violation]:
     """
     Check that reads agree with each other and are not older than acknowledged writes.
 

@@ -14,7 +14,7 @@ from math import inf
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.pb.rpc_pb2 import CompactionRequest, WatchResponse
 from twistedetcd.testing.checks.expected import ExpectedEvent, ExpectedEventCache
-from twistedetcd.testing.checks.history import History, Refused, Watch, Witness, is_progress
+from twistedetcd.testing.checks.history import History, Refused, Watch, Witness, is_progress_notification
 from twistedetcd.testing.checks.rules import Rule, Violation
 from twistedetcd.testing.checks.timeline import RunningMaximum
 
@@ -103,7 +103,7 @@ class _WatchChecker:
                 found = None if self._end_reason else self._check_cancel_response(response)
             elif response.events:
                 found = self._check_events(response)
-            elif created and is_progress(response):
+            elif created and is_progress_notification(response):
                 found = self._check_progress_notification(response.header.revision)
             created = created or response.created
             if found is not None:
@@ -133,7 +133,7 @@ class _WatchChecker:
         while position < len(self._expected_events):
             expected = self._expected_events[position]
             compacted = self._compact_revision is not None and expected.revision <= self._compact_revision
-            if expected.event == event or not (expected.superseded and compacted):
+            if expected.event == event or not (expected.superseded_in_revision and compacted):
                 break
             position += 1
         return position

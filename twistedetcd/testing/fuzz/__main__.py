@@ -8,7 +8,7 @@ import time
 from collections.abc import Sequence
 
 from twistedetcd.testing.fuzz.run import run
-from twistedetcd.testing.fuzz.targets import TARGETS
+from twistedetcd.testing.fuzz.targets import FUZZ_TARGETS
 
 DEFAULT_DURATION_SECONDS = 60.0
 
@@ -20,7 +20,7 @@ def parser() -> argparse.ArgumentParser:
         description="Feed malformed input to the parsers. On failure, exit with status 1 and print the "
         "options that replay the failing case.",
     )
-    options.add_argument("--target", choices=sorted(TARGETS), help="run only this fuzz target")
+    options.add_argument("--target", choices=sorted(FUZZ_TARGETS), help="run only this fuzz target")
     options.add_argument(
         "--seconds",
         type=float,
@@ -36,7 +36,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the fuzzers and return the exit status."""
     options = parser().parse_args(arguments)
     found = False
-    for name, target in TARGETS.items():
+    for name, target in FUZZ_TARGETS.items():
         if options.target not in (None, name):
             continue
         end = time.monotonic() + options.seconds

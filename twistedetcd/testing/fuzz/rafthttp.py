@@ -13,7 +13,7 @@ from twistedetcd.errors import EtcdError
 from twistedetcd.peers.limits import PeerConnectionLimits
 from twistedetcd.peers.rafthttp import rpc
 from twistedetcd.peers.rafthttp.client import Request, Response
-from twistedetcd.peers.rafthttp.codec import RaftStreamDecoder, StreamType, encode, keepalive
+from twistedetcd.peers.rafthttp.codec import RaftStreamDecoder, StreamType, encode, encode_keepalive
 from twistedetcd.peers.rafthttp.headers import RECIPIENT_HEADER, AdvertisedMemberInfo
 from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Snapshot
@@ -45,7 +45,7 @@ def _random_append_message(rng: random.Random) -> Message:
 
 def _random_record(rng: random.Random, stream: StreamType) -> bytes:
     message = _random_append_message(rng)
-    records = [keepalive(stream), encode(stream, message)]
+    records = [encode_keepalive(stream), encode(stream, message)]
     if stream is StreamType.APPEND:
         entries = [len(data).to_bytes(8) + data for data in map(encode_entry, message.entries)]
         records.append(b"".join([b"\1", len(entries).to_bytes(8), *entries, rng.randbytes(8)]))

@@ -8,7 +8,7 @@ from types import MappingProxyType
 from twistedetcd.testing.fuzz import flags, image, rafthttp, wal, wire
 from twistedetcd.testing.fuzz.run import FuzzTarget
 
-TARGETS: Mapping[str, FuzzTarget] = MappingProxyType(
+FUZZ_TARGETS: Mapping[str, FuzzTarget] = MappingProxyType(
     {
         "hpack": wire.fuzz_header_blocks,
         "http2": wire.fuzz_connections,

@@ -29,7 +29,7 @@ from twistedetcd.protocols.http2.framing import (
     EventKind,
     ResponseTemplate,
     frame,
-    unpack_header,
+    unpack_frame_header,
 )
 from twistedetcd.protocols.http2.hpack import (
     Decoder,
@@ -156,7 +156,7 @@ def _parse_frames(out: bytes) -> list[tuple[int, int, int, bytes]]:
     """Parse server output into frames, asserting that none is oversized or truncated."""
     found, at = [], 0
     while at < len(out):
-        high, low, kind, flags, stream = unpack_header(out, at)
+        high, low, kind, flags, stream = unpack_frame_header(out, at)
         end = at + 9 + (high << 8 | low)
         assert end - at - 9 <= FRAME_BYTES_MAX, "the server sent an oversized frame"
         assert end <= len(out), "the server sent a truncated frame"
@@ -204,7 +204,7 @@ def fuzz_connections(rng: random.Random) -> None:
     for piece in random_chunks(rng, script):
         for kind, stream, argument in responding.receive(piece):
             if kind == EventKind.DATA:
-                responding.consumed(stream, len(argument))
+                responding.acknowledge_data(stream, len(argument))
             elif kind in (EventKind.WHOLE, EventKind.ENDED):
                 responding.respond(stream, OK_RESPONSE, b"", bytes(rng.choice([0, 10, 70_000])))
     _parse_frames(b"".join(responding.out))
@@ -283,7 +283,7 @@ def fuzz_grpc_messages(rng: random.Random) -> None:
         server = grpc.Connection(methods, lambda: None, message_bytes_max=MESSAGE_BYTES_MAX)
         for piece in pieces:
             server.receive(piece, 0.0)
-        assert server.in_progress == 0, "a call received no response"
+        assert server.unary_calls_in_flight == 0, "a call received no response"
         outs.append(_output_by_stream(b"".join(server.take_output())))
         server.connection_lost()
         assert (server.streaming_call_count, server._partial_body_bytes) == (0, 0), (

@@ -14,7 +14,7 @@ from twistedetcd.testing.raftsim.scenes import depose_leader, provoke_log_aba
 def deliver(cluster: Cluster) -> None:
     """Deliver up to four in-flight messages."""
     for _ in range(cluster.random.randint(1, 4)):
-        message = cluster.world.network.take()
+        message = cluster.world.network.take_next_message()
         if message is not None:
             cluster.deliver(message)
 

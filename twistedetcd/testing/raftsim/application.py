@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from twistedetcd.raft.changebytes import decode_change
-from twistedetcd.raft.confchange import Changer
+from twistedetcd.raft.confchange import ConfChanger
 from twistedetcd.raft.errors import ConfChangeError
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import ConfChange, ConfChangeV2, ConfState, Entry, Snapshot
@@ -105,7 +105,7 @@ def validated_conf_change(
     change = decode_change(entry)
     tracker = raft.tracker
     try:
-        Changer(tracker.configuration, tracker.members, 0, raft.inflights_template).change(change.as_v2())
+        ConfChanger(tracker.configuration, tracker.members, 0, raft.inflights_template).change(change.as_v2())
     except ConfChangeError as error:
         on_invalid(error)
         return ConfChange()

@@ -100,7 +100,7 @@ class Cluster:
 
     def process_pending_work(self, member: Member) -> None:
         """Let a member perform all of its pending work or, at random, only part of it."""
-        if self.random.random() < self.profile.eager_probability:
+        if self.random.random() < self.profile.finish_work_probability:
             member.work_until_idle()
             return
         for _ in range(self.random.randint(0, 3)):
@@ -129,7 +129,7 @@ class Cluster:
         for _ in range(_DELIVERIES_MAX):
             if not len(self.world.network):
                 break
-            message = self.world.network.take(fault_free=True)
+            message = self.world.network.take_next_message(fault_free=True)
             if message is not None:
                 self.deliver(message)
                 member = self.members.get(message.to)

@@ -40,7 +40,7 @@ class Network:
         if len(self._in_flight_messages) > IN_FLIGHT_MESSAGES_MAX:
             self.drop_message(self._in_flight_messages.pop(0))
 
-    def take(self, *, fault_free: bool = False) -> Message | None:
+    def take_next_message(self, *, fault_free: bool = False) -> Message | None:
         """
         Remove and return the next message to deliver.
 

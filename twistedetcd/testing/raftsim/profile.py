@@ -79,7 +79,7 @@ class SimulationProfile:
         drop_probability: Probability that a message is lost.
         duplicate_probability: Probability that a message arrives twice.
         reorder_probability: Probability that a message overtakes others.
-        eager_probability: Probability that a member completes all pending work immediately.
+        finish_work_probability: Probability that a member completes all pending work immediately.
         snapshot_failure_probability: Probability that storage reports a snapshot as temporarily unavailable.
     """
 
@@ -92,7 +92,7 @@ class SimulationProfile:
     drop_probability: float
     duplicate_probability: float
     reorder_probability: float
-    eager_probability: float
+    finish_work_probability: float
     snapshot_failure_probability: float
 
     @property
@@ -130,6 +130,6 @@ def random_profile(random: Random) -> SimulationProfile:
         drop_probability=random.choice((0.0, 0.02, 0.05, 0.15)),
         duplicate_probability=random.choice((0.0, 0.03, 0.1)),
         reorder_probability=random.choice((0.0, 0.1, 0.3, 0.7)),
-        eager_probability=random.choice((0.2, 0.4)) if slow else random.choice((0.5, 0.8, 0.95)),
+        finish_work_probability=random.choice((0.2, 0.4)) if slow else random.choice((0.5, 0.8, 0.95)),
         snapshot_failure_probability=random.choice((0.0, 0.0, 0.2)),
     )

@@ -128,7 +128,7 @@ class Administrator:
             await self._restricted_caller.ask(self._random.choice(self._machines), request)
             await self._restricted_caller.pause(self._random.expovariate(1 / PUT_INTERVAL_SECONDS))
 
-    def check(self) -> None:
+    def check_permission_enforcement(self) -> None:
         """Report puts whose result contradicts the permission in effect throughout the call."""
         world = self._caller.world
         for operation in self._restricted_caller.record.operations:

@@ -33,7 +33,7 @@ class WallClockReactor(Timers):
     def seconds(self) -> float:
         return self._clock.seconds() + self._offset
 
-    def set(self, seconds: float) -> None:
+    def shift_wall_clock(self, seconds: float) -> None:
         """Set the clock forward, or back by a negative number."""
         self._offset += seconds
         self._schedule_wakeup()
@@ -70,9 +70,9 @@ def monotonic_timers(reactor: WallClockReactor, clock: MachineClock) -> Monotoni
     """Return monotonic timers for an embedded member and start their periodic clock check."""
     timers = MonotonicTimers(reactor, clock.seconds)
 
-    def look() -> None:
-        clock.callLater(WATCHDOG_INTERVAL_SECONDS, look)
+    def check_overdue_timers() -> None:
+        clock.callLater(WATCHDOG_INTERVAL_SECONDS, check_overdue_timers)
         timers.wake_if_overdue()
 
-    look()
+    check_overdue_timers()
     return timers

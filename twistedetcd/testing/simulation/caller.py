@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from twistedetcd.testing.simulation.world import World
     from twistedetcd.util.timers import TimedCall
 
-Outcome = Message | Refused | Unknown
+CallOutcome = Message | Refused | Unknown
 NONCANONICAL_ENCODING_SHARE = 0.2
 """The share of requests that are sent in a non-canonical encoding."""
 TIMEOUT_MESSAGE = "gave up waiting"
@@ -71,7 +71,7 @@ class Caller:
         self._auth_token: bytes | None = None
         self._is_logging_in = False
 
-    def ask(self, machine: Machine, request: Message, timeout_seconds: float = 5.0) -> Deferred[Outcome]:
+    def ask(self, machine: Machine, request: Message, timeout_seconds: float = 5.0) -> Deferred[CallOutcome]:
         """
         Send an RPC and record it for the consistency checks, unless it certainly reached no member.
 
@@ -111,7 +111,7 @@ class Caller:
         request = AuthenticateRequest(name=self.user, password=self.user)
         return self.ask(machine, request).addCallback(self._on_login_response)
 
-    def _on_login_response(self, response: Outcome) -> None:
+    def _on_login_response(self, response: CallOutcome) -> None:
         self._is_logging_in = False
         if isinstance(response, AuthenticateResponse):
             self._auth_token = response.token.encode()
@@ -135,7 +135,7 @@ class _PendingCall:
         self._is_streaming = method.client_streaming
         self._called_at = caller.world.clock.seconds()
         self._response_bytes: bytes | None = None
-        self.completed: Deferred[Outcome] = Deferred()
+        self.completed: Deferred[CallOutcome] = Deferred()
         self._timeout_timer: TimedCall = caller.world.clock.callLater(timeout_seconds, self._on_timeout)
         self._client_call = caller.call(self._on_message, self._on_status)
         metadata = ((b"hasleader", b"true"),) if caller.random.random() < 0.2 else ()
@@ -168,18 +168,18 @@ class _PendingCall:
         self._client_call.cancel()
         self._record_outcome(Unknown(TIMEOUT_MESSAGE), returned=False)
 
-    def _record_outcome(self, result: Outcome, returned: bool = True) -> None:
+    def _record_outcome(self, result: CallOutcome, returned: bool = True) -> None:
         if returned:
             self._timeout_timer.cancel()
         caller, machine = self._caller, self._machine
-        life = self._client_call.life
+        process = self._client_call.process
         operation = Operation(
             client=caller.name,
             called_at=self._called_at,
             returned_at=caller.world.clock.seconds() if returned else None,
             request=self._request,
             outcome=result,
-            member=machine.name if life is None else f"{machine.name}.{life.number}",
+            member=machine.name if process is None else f"{machine.name}.{process.number}",
         )
         caller.record.operations.append(operation)
         if caller.world.transcript is not None:

@@ -105,9 +105,9 @@ class ClientCall:
         self.has_ended = False
 
     @property
-    def life(self) -> MemberProcess | None:
+    def process(self) -> MemberProcess | None:
         """The member process that received the call, or ``None``."""
-        return None if self._member_call is None else self._member_call.life
+        return None if self._member_call is None else self._member_call.process
 
     def begin(self, machine: Machine, path: str, message: bytes | None, *headers: Header) -> None:
         """
@@ -126,13 +126,13 @@ class ClientCall:
     def _on_arrival_at_member(
         self, machine: Machine, path: bytes, message: bytes | None, headers: tuple[Header, ...]
     ) -> None:
-        life = machine.life
-        if life is None or not life.serves:
+        process = machine.process
+        if process is None or not process.is_serving:
             self._channel_to_client.transmit(self.end, Code.UNAVAILABLE, CONNECTION_REFUSED)
             return
-        self._member_call = MemberCall(life, self, self._channel_to_client, headers)
-        life.connected_clients[self._member_call] = None
-        life.clock.soon(self._member_call.begin, path, message)
+        self._member_call = MemberCall(process, self, self._channel_to_client, headers)
+        process.connected_clients[self._member_call] = None
+        process.clock.soon(self._member_call.begin, path, message)
 
     def send(self, message: bytes) -> None:
         """Send a message on a stream."""
@@ -154,8 +154,8 @@ class ClientCall:
 
     def _notify_member(self, event: str, *arguments: Any) -> None:
         member = self._member_call
-        if member is not None and not member.life.dead:
-            member.life.clock.soon(member.handle_client_event, event, *arguments)
+        if member is not None and not member.process.has_exited:
+            member.process.clock.soon(member.handle_client_event, event, *arguments)
 
     def deliver_message(self, message: bytes) -> None:
         """Deliver a response message unless the call has ended."""
@@ -174,7 +174,7 @@ class MemberCall(AdaptedCall):
     The server side of a simulated RPC, which stands in for `twistedetcd.protocols.grpc.calls.Call`.
 
     Args:
-        life: The member process.
+        process: The member process.
         client: The client side of the call.
         to_client: The channel to the client.
         headers: Metadata.
@@ -186,11 +186,15 @@ class MemberCall(AdaptedCall):
     """
 
     def __init__(
-        self, life: MemberProcess, client: ClientCall, to_client: OneWayChannel, headers: tuple[Header, ...]
+        self,
+        process: MemberProcess,
+        client: ClientCall,
+        to_client: OneWayChannel,
+        headers: tuple[Header, ...],
     ) -> None:
         request = Request(None, None, b"identity", headers, None)
         self.request = request._replace(terms=parse_call_metadata(request))
-        self.life = life
+        self.process = process
         self.done = False
         self.on_cancelled: Callable[[], None] | None = None
         self._client_call = client
@@ -199,8 +203,8 @@ class MemberCall(AdaptedCall):
 
     def begin(self, path: bytes, message: bytes | None) -> None:
         """Dispatch the call to its method handler."""
-        assert self.life.assembly is not None, "a serving member must be initialized"
-        method = self.life.assembly.methods[path]
+        assert self.process.assembly is not None, "a serving member must be initialized"
+        method = self.process.assembly.methods[path]
         if method.unary is not None:
             assert message is not None, f"{path!r} is not a streaming method"
             method.unary(self, message)
@@ -233,13 +237,13 @@ class MemberCall(AdaptedCall):
 
     def _mark_done(self) -> None:
         self.done = True
-        self.life.connected_clients.pop(self, None)
+        self.process.connected_clients.pop(self, None)
 
     # The interface used by RPC handlers.
 
     def send(self, message: bytes) -> int:
         """Send a response message to the simulated client; return 0, as nothing is ever queued."""
-        if not (self.done or self.life.dead):
+        if not (self.done or self.process.has_exited):
             self._channel_to_client.transmit(self._client_call.deliver_message, message)
         return 0
 
@@ -250,6 +254,6 @@ class MemberCall(AdaptedCall):
         self._send_status(code, message)
 
     def _send_status(self, code: Code, text: str) -> None:
-        if not (self.done or self.life.dead):
+        if not (self.done or self.process.has_exited):
             self._mark_done()
             self._channel_to_client.transmit(self._client_call.end, code, text)

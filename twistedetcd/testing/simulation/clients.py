@@ -24,7 +24,7 @@ from twistedetcd.pb.rpc_pb2 import (
     RangeResponse,
 )
 from twistedetcd.pb.v3lock_pb2 import LockRequest, LockResponse, UnlockRequest
-from twistedetcd.testing.simulation.caller import Caller, Outcome
+from twistedetcd.testing.simulation.caller import Caller, CallOutcome
 from twistedetcd.testing.simulation.requests import RequestGenerator
 
 if TYPE_CHECKING:
@@ -81,7 +81,7 @@ class WorkloadClient:
                 )
                 await self._actions[chosen](self)
 
-    async def ask(self, request: Any, timeout_seconds: float = 5.0) -> Outcome:
+    async def send_request(self, request: Any, timeout_seconds: float = 5.0) -> CallOutcome:
         """Send a request to a random member and track the highest revision seen."""
         machine = self._random.choice(self._machines)
         response = await self._caller.ask(machine, request, timeout_seconds)
@@ -94,7 +94,7 @@ class WorkloadClient:
 
     async def put(self) -> None:
         """Put a key."""
-        await self.ask(self.requests.put())
+        await self.send_request(self.requests.put())
 
     async def put_burst(self) -> None:
         """Put many keys at once."""
@@ -102,49 +102,49 @@ class WorkloadClient:
 
     async def delete(self) -> None:
         """Delete a random key or key range."""
-        await self.ask(self.requests.delete())
+        await self.send_request(self.requests.delete())
 
     async def get(self) -> None:
         """Perform a linearizable read."""
-        await self.ask(self.requests.range())
+        await self.send_request(self.requests.range())
 
     async def get_serializable(self) -> None:
         """Perform a serializable read."""
-        await self.ask(self.requests.range(serializable=True))
+        await self.send_request(self.requests.range(serializable=True))
 
     async def get_at_past_revision(self) -> None:
         """Read at an earlier revision."""
-        await self.ask(self.requests.range_at_past_revision())
+        await self.send_request(self.requests.range_at_past_revision())
 
     async def txn(self) -> None:
         """Send a random transaction."""
-        await self.ask(self.requests.txn())
+        await self.send_request(self.requests.txn())
 
     async def compare_and_swap(self) -> None:
         """Read a key, then update it by compare-and-swap."""
         request = self.requests.range(serializable=self._random.random() < 0.3)
-        found = await self.ask(request)
+        found = await self.send_request(request)
         if isinstance(found, RangeResponse):
             revision = found.kvs[0].mod_revision if found.kvs else 0
-            await self.ask(self.requests.compare_and_swap(request.key, revision))
+            await self.send_request(self.requests.compare_and_swap(request.key, revision))
 
     async def compact(self) -> None:
         """Compact the history up to a recent revision."""
-        await self.ask(self.requests.compaction_request())
+        await self.send_request(self.requests.compaction_request())
 
     async def grant_lease(self) -> int:
         """Grant a lease; return its id."""
         self._leases_granted += 1
         lease = self._client_number << 32 | self._leases_granted
         ttl = self._random.choice((2, 3, 5, 10))
-        response = await self.ask(LeaseGrantRequest(ID=lease, TTL=ttl))
+        response = await self.send_request(LeaseGrantRequest(ID=lease, TTL=ttl))
         if isinstance(response, LeaseGrantResponse):
             self.requests.leases = [*self.requests.leases, lease][-RECENT_LEASES_MAX:]
         return lease
 
     async def _send_for_random_lease(self, request: Callable[[int], Any]) -> None:
         if self.requests.leases:
-            await self.ask(request(self._random.choice(self.requests.leases)))
+            await self.send_request(request(self._random.choice(self.requests.leases)))
 
     async def renew_lease(self) -> None:
         """Renew a lease."""
@@ -161,20 +161,20 @@ class WorkloadClient:
     async def lock(self) -> None:
         """Acquire a distributed lock, hold it for a random time, and release it."""
         lease = await self.grant_lease()
-        response = await self.ask(
+        response = await self.send_request(
             LockRequest(name=self._random.choice(LOCK_NAMES), lease=lease), LOCK_TIMEOUT_SECONDS
         )
         if isinstance(response, LockResponse):
             await self._caller.pause(self._random.expovariate(2.0))
-            await self.ask(UnlockRequest(key=response.key))
+            await self.send_request(UnlockRequest(key=response.key))
 
     async def hash_kv(self) -> None:
         """Send a HashKV request."""
-        await self.ask(HashKVRequest())
+        await self.send_request(HashKVRequest())
 
     async def list_members(self) -> None:
         """Ask for the list of members."""
-        await self.ask(MemberListRequest(linearizable=True))
+        await self.send_request(MemberListRequest(linearizable=True))
 
 
 ACTION_WEIGHTS: Mapping[Callable[[WorkloadClient], Awaitable[object]], float] = {

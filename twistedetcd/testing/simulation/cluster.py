@@ -60,8 +60,8 @@ class Cluster:
     def retire(self, machine: Machine) -> None:
         """Drop a removed member's machine from the cluster; its process runs until it detects the removal."""
         machine.note("is retired")
-        machine.excused = "it was removed"
-        machine.held = True
+        machine.expected_failure_reason = "it was removed"
+        machine.is_restart_disabled = True
         self.machines.remove(machine)
         self.retired.append(machine)
 
@@ -75,9 +75,9 @@ class Cluster:
             MemberError: No running member knows the new member yet.
         """
         for other in self.machines:
-            life = other.life
-            if other is not machine and life is not None and life.assembly is not None:
-                member = life.assembly.member
+            process = other.process
+            if other is not machine and process is not None and process.assembly is not None:
+                member = process.assembly.member
                 joining = member.cluster.member(machine.member_id)
                 if joining is not None:
                     joining = joining._replace(name=machine.name)
@@ -86,9 +86,9 @@ class Cluster:
         raise MemberError("cannot fetch the member list from any peer")
 
     def start(self) -> None:
-        """Start all members, and periodically restart any that is down unless its machine is ``held``."""
+        """Start all members, and periodically restart any that is down, unless its restart is disabled."""
         for machine in self.machines:
-            if machine.life is None and not machine.held:
+            if machine.process is None and not machine.is_restart_disabled:
                 machine.start()
         self.world.clock.callLater(RESTART_INTERVAL_SECONDS, self.start)
 
@@ -96,9 +96,9 @@ class Cluster:
         """Return the machine of the leader with the highest term, or ``None``."""
         leaders = []
         for machine in self.machines:
-            life = machine.life
-            if life is not None and life.serves and life.assembly is not None:
-                raft = life.assembly.member.node.raft
+            process = machine.process
+            if process is not None and process.is_serving and process.assembly is not None:
+                raft = process.assembly.member.node.raft
                 if raft.role is Role.LEADER:
                     leaders.append((raft.term, machine))
         return max(leaders, key=lambda one: one[0])[1] if leaders else None
@@ -106,20 +106,22 @@ class Cluster:
     @property
     def term(self) -> int:
         """The highest Raft term of any running member."""
-        lives = [machine.life for machine in self.machines]
-        assemblies = [life.assembly for life in lives if life is not None and life.assembly is not None]
+        lives = [machine.process for machine in self.machines]
+        assemblies = [
+            process.assembly for process in lives if process is not None and process.assembly is not None
+        ]
         return max((assembly.member.node.raft.term for assembly in assemblies), default=0)
 
     def voters(self) -> list[Machine]:
         """Return the machines of the voting members in the leader's configuration."""
         leader = self.leader()
-        assert leader is not None and leader.life is not None and leader.life.assembly is not None
-        voters = leader.life.assembly.member.node.raft.status().configuration.voters
+        assert leader is not None and leader.process is not None and leader.process.assembly is not None
+        voters = leader.process.assembly.member.node.raft.status().configuration.voters
         return [machine for machine in self.machines if machine.member_id in voters]
 
     def recovered(self) -> bool:
         """Return whether there is a leader and every member is serving clients."""
-        return self.leader() is not None and all(machine.serves for machine in self.machines)
+        return self.leader() is not None and all(machine.is_serving for machine in self.machines)
 
     def wait_until(self, so: Callable[[], bool], seconds: float) -> bool:
         """Advance simulated time until ``so()`` is true; return false on timeout."""

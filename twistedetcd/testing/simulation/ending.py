@@ -39,8 +39,10 @@ def check_membership(cluster: Cluster) -> None:
     first: tuple[str, object] | None = None
     first_auth: tuple[str, object] | None = None
     for machine in cluster.machines:
-        assert machine.life is not None and machine.life.assembly is not None, "the member must be running"
-        member = machine.life.assembly.member
+        assert machine.process is not None and machine.process.assembly is not None, (
+            "the member must be running"
+        )
+        member = machine.process.assembly.member
         known = [(one.id, one.is_learner, one.peer_urls) for one in member.cluster.members]
         if mismatch := voter_mismatch(member):
             cluster.world.problem(machine.name, mismatch)
@@ -56,7 +58,7 @@ def check_membership(cluster: Cluster) -> None:
                 machine.name,
                 f"has auth and alarms {auth}, but {first_auth[0]} has {first_auth[1]}",
             )
-        if machine.told_removed:
+        if machine.stopped_after_removal:
             cluster.world.problem(machine.name, "was notified of its removal but is still a member")
 
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config
-from twistedetcd.startup.disk import must_join
+from twistedetcd.startup.disk import must_join_cluster
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.simulation.process import MemberProcess
@@ -25,12 +25,12 @@ class DiskLatency:
     A simulated disk's latencies, in seconds.
 
     Attributes:
-        sync: Mean fsync latency.
-        write: Latency of every other modification.
+        mean_sync_seconds: Mean fsync latency.
+        write_seconds: Latency of every other modification.
     """
 
-    sync: float = 0.002
-    write: float = 0.00005
+    mean_sync_seconds: float = 0.002
+    write_seconds: float = 0.00005
 
 
 class PowerCutError(OSError):
@@ -51,16 +51,16 @@ class Machine:
     Attributes:
         member_id: The id of its member.
         files: Its disk.
-        life: The running member process, or ``None``.
-        lives: Number of times the member has started.
-        pace: How fast its disk is.
+        process: The running member process, or ``None``.
+        start_count: Number of times the member has started.
+        base_disk_latency: How fast its disk is.
         disk_error: The errno with which disk writes fail, or ``None``.
-        excused: The reason why a fatal error is expected, or empty if none is.
-        is_application: Whether the member is embedded in an application with a wall-clock reactor.
-        wall_offset: How far the wall clock is ahead of the monotonic one.
-        held: Whether automatic restart is disabled.
-        forgetful: Whether the backend is in memory only, so that recovery relies on the WAL.
-        told_removed: Whether the member stopped because peers reported its removal.
+        expected_failure_reason: The reason why a fatal error is expected, or empty if none is.
+        is_embedded: Whether the member is embedded in an application with a wall-clock reactor.
+        wall_clock_offset: How far the wall clock is ahead of the monotonic one.
+        is_restart_disabled: Whether automatic restart is disabled.
+        has_volatile_backend: Whether the backend is in memory only, so that recovery relies on the WAL.
+        stopped_after_removal: Whether the member stopped because peers reported its removal.
     """
 
     def __init__(
@@ -79,33 +79,33 @@ class Machine:
         initial_member_id = member_id(config.initial_advertise_peer_urls, config.initial_cluster_token)
         self.member_id = initial_member_id if number is None else number
         self.random = world.random(f"machine {self.name}")
-        self.rate = 1.0 + self.random.uniform(-0.005, 0.005)
+        self.clock_rate = 1.0 + self.random.uniform(-0.005, 0.005)
         wall = world.random(f"wall of {self.name}")
-        self.is_application = wall.random() < 0.5
-        self.wall_offset = EPOCH_SECONDS + wall.uniform(-1.0, 1.0)
-        self.pace = DiskLatency()
+        self.is_embedded = wall.random() < 0.5
+        self.wall_clock_offset = EPOCH_SECONDS + wall.uniform(-1.0, 1.0)
+        self.base_disk_latency = DiskLatency()
         self.files = self._install_disk_hooks(SimulatedFiles(world.random(f"disk {self.name}")))
-        self.life: MemberProcess | None = None
-        self.lives = 0
+        self.process: MemberProcess | None = None
+        self.start_count = 0
         self.disk_error: int | None = None
-        self.excused = ""
-        self.held = self.told_removed = self.forgetful = False
+        self.expected_failure_reason = ""
+        self.is_restart_disabled = self.stopped_after_removal = self.has_volatile_backend = False
         self._writes_until_power_cut: int | None = None
         self._power_cut_counts_only_syncs = self._disk_fails_only_syncs = False
         self._disk_latency_factor = 1.0
 
     def __repr__(self) -> str:
-        return f"<machine {self.name}: {self.life or 'down'}>"
+        return f"<machine {self.name}: {self.process or 'down'}>"
 
     @property
-    def serves(self) -> bool:
+    def is_serving(self) -> bool:
         """Whether the member is running and serving clients."""
-        return self.life is not None and self.life.serves
+        return self.process is not None and self.process.is_serving
 
     @property
     def paused(self) -> bool:
         """Whether the member process is paused."""
-        return self.life is not None and self.life.clock.paused
+        return self.process is not None and self.process.clock.paused
 
     def note(self, text: str) -> None:
         """Append a line to the simulation's event log."""
@@ -115,86 +115,88 @@ class Machine:
 
     def start(self) -> None:
         """Start the member from the data on its disk."""
-        assert self.life is None, "the member is already running"
+        assert self.process is None, "the member is already running"
         if self.disk_error is None and self.files.capacity_bytes is None:
-            self.excused = (
-                "the member has not joined the cluster yet" if must_join(self.config, self.files) else ""
+            self.expected_failure_reason = (
+                "the member has not joined the cluster yet"
+                if must_join_cluster(self.config, self.files)
+                else ""
             )
-        self.lives += 1
-        self.note(f"starts (run {self.lives})")
-        self.life = MemberProcess(self)
-        self.life.begin()
+        self.start_count += 1
+        self.note(f"starts (run {self.start_count})")
+        self.process = MemberProcess(self)
+        self.process.begin()
 
     def crash(self, chance: float | None = None) -> None:
         """Simulate power loss. Unsynced writes survive with probability ``chance`` (random by default)."""
         self._writes_until_power_cut = None
-        if self.life is not None:
+        if self.process is not None:
             self.note("crashes")
-            self.life.end()
-            self.life = None
+            self.process.end()
+            self.process = None
         self.files = self._install_disk_hooks(self.files.crashed(chance))
 
     def kill(self) -> None:
         """Kill the member process. Its writes survive, but the page cache may be evicted."""
-        if self.life is not None:
+        if self.process is not None:
             self.note("is killed")
-            self.life.end()
-            self.life = None
-        self.files.killed()
+            self.process.end()
+            self.process = None
+        self.files.release_all_locks()
         if self.random.random() < 0.3:
-            self.files.evict()
+            self.files.evict_page_cache()
 
     def stop(self) -> None:
         """Begin a graceful shutdown of the member."""
-        if self.life is not None:
+        if self.process is not None:
             self.note("is asked to stop")
-            self.life.stop()
+            self.process.stop()
 
     def exited(self, reason: str) -> None:
         """Clean up after the member process has exited."""
         self.note(f"has stopped: {reason}")
-        assert self.life is not None, "the member was not running"
-        self.life.end()
-        self.life = None
-        self.files.killed()
+        assert self.process is not None, "the member was not running"
+        self.process.end()
+        self.process = None
+        self.files.release_all_locks()
 
     # Faults.
 
-    def entrance(self) -> JoinInfo | None:
+    def join_info_if_needed(self) -> JoinInfo | None:
         """
         Return the cluster information for a joining member, or ``None`` if it need not join.
 
         Raises:
             MemberError: No other member answers.
         """
-        if self._fetch_join_info is None or not must_join(self.config, self.files):
+        if self._fetch_join_info is None or not must_join_cluster(self.config, self.files):
             return None
         return self._fetch_join_info(self)
 
     def pause(self) -> None:
         """Pause the member process while its clock keeps running."""
-        if self.life is not None:
+        if self.process is not None:
             self.note("is paused")
-            self.life.clock.pause()
+            self.process.clock.pause()
 
-    def set_clock(self, seconds: float) -> None:
+    def shift_wall_clock(self, seconds: float) -> None:
         """Set the wall clock forward, or back by a negative number."""
         self.note(f"has its clock set by {seconds:.3f} s")
-        self.wall_offset += seconds
-        if self.life is not None and self.life.reactor is not None:
-            self.life.reactor.set(seconds)
+        self.wall_clock_offset += seconds
+        if self.process is not None and self.process.reactor is not None:
+            self.process.reactor.shift_wall_clock(seconds)
 
     def suspend(self) -> None:
         """Pause the machine, and its clock with it."""
-        if self.life is not None:
+        if self.process is not None:
             self.note("is suspended")
-            self.life.clock.suspend()
+            self.process.clock.suspend()
 
     def resume(self) -> None:
         """Resume a paused or suspended machine."""
-        if self.life is not None:
+        if self.process is not None:
             self.note("resumes")
-            self.life.clock.resume()
+            self.process.clock.resume()
 
     def cut_power_after(self, changes: int, only_syncs: bool = False) -> None:
         """Schedule a power loss after ``changes`` more disk writes, or fsyncs if ``only_syncs`` is set."""
@@ -203,14 +205,14 @@ class Machine:
     def fill_disk(self, free_bytes: int) -> None:
         """Limit the disk's free space to ``free_bytes``."""
         self.note(f"has {free_bytes} bytes left on its disk")
-        self.excused = "its disk was full"
+        self.expected_failure_reason = "its disk was full"
         self.files.capacity_bytes = None
         self.files.capacity_bytes = self.files.used_bytes + free_bytes
 
     def break_disk(self, only_syncs: bool = False) -> None:
         """Make every disk write, or only fsyncs, fail with EIO."""
         self.note(f"disk now fails every {'fsync' if only_syncs else 'write'}")
-        self.excused = "its disk returned I/O errors"
+        self.expected_failure_reason = "its disk returned I/O errors"
         self.disk_error, self._disk_fails_only_syncs = errno.EIO, only_syncs
 
     def slow_disk(self, factor: float) -> None:
@@ -218,27 +220,33 @@ class Machine:
         self.note(f"has a disk that is {factor:g} times slower")
         self._disk_latency_factor = factor
 
-    def keep_power(self) -> None:
+    def cancel_power_cut(self) -> None:
         """Cancel a scheduled power loss."""
         self._writes_until_power_cut = None
 
-    def mend_disk(self) -> None:
+    def clear_disk_faults(self) -> None:
         """Clear all disk faults, without restarting a member that they stopped."""
         self.files.capacity_bytes = self.disk_error = None
         self._disk_latency_factor = 1.0
 
     def _install_disk_hooks(self, files: SimulatedFiles) -> SimulatedFiles:
-        files.before.append(self._before_file_operation)
-        files.seconds = self._disk_latency
+        files.before_operation_hooks.append(self._before_file_operation)
+        files.operation_latency = self._disk_latency
         return files
 
     def _disk_latency(self, operation: str, path: str) -> float:
         if operation.startswith("sync"):
-            return self._disk_latency_factor * self.random.expovariate(1 / self.pace.sync)
-        return 0.0 if operation in ("read", "open") else self._disk_latency_factor * self.pace.write
+            return self._disk_latency_factor * self.random.expovariate(
+                1 / self.base_disk_latency.mean_sync_seconds
+            )
+        return (
+            0.0
+            if operation in ("read", "open")
+            else self._disk_latency_factor * self.base_disk_latency.write_seconds
+        )
 
     def _before_file_operation(self, operation: str, path: str) -> None:
-        if self.life is not None and self.life.dead:
+        if self.process is not None and self.process.has_exited:
             raise PowerCutError(errno.EIO, os.strerror(errno.EIO), path)
         if operation in ("read", "open"):
             return
@@ -246,10 +254,10 @@ class Machine:
             operation.startswith("sync") or not self._power_cut_counts_only_syncs
         ):
             self._writes_until_power_cut -= 1
-            if self._writes_until_power_cut < 0 and self.life is not None:
+            if self._writes_until_power_cut < 0 and self.process is not None:
                 self.note(f"loses its power at {operation} {path}")
                 # End the process now, so that its remaining work has no visible effect.
-                self.life.end()
+                self.process.end()
                 self.world.clock.callLater(0, self.crash)
                 raise PowerCutError(errno.EIO, os.strerror(errno.EIO), path)
         if self.disk_error is not None and (operation.startswith("sync") or not self._disk_fails_only_syncs):

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from twistedetcd.mvcc.write_buffer import OPERATIONS_MAX
-from twistedetcd.testing.network import Faults
+from twistedetcd.mvcc.write_buffer import BUFFERED_OPERATIONS_MAX
+from twistedetcd.testing.network import LinkFaults
 from twistedetcd.testing.simulation.calls import NetworkConditions
 from twistedetcd.testing.simulation.cluster import Cluster
 from twistedetcd.testing.simulation.machine import Machine
@@ -31,16 +31,20 @@ class Nemesis:
     Args:
         cluster: The cluster.
         kinds: Names of the enabled faults.
-        road: The client network, which the ``clients`` fault degrades.
+        client_network: The client network, which the ``clients`` fault degrades.
         operator: Executes the ``members`` and ``transfer`` faults.
     """
 
     def __init__(
-        self, cluster: Cluster, kinds: Sequence[str], road: NetworkConditions, operator: MembershipOperator
+        self,
+        cluster: Cluster,
+        kinds: Sequence[str],
+        client_network: NetworkConditions,
+        operator: MembershipOperator,
     ) -> None:
         self.cluster = cluster
         self.random = cluster.world.random("nemesis")
-        self.road = road
+        self.client_network = client_network
         self.operator = operator
         self._fault_kinds = list(kinds)
         if len(kinds) > FAULT_KIND_SUBSET_THRESHOLD:
@@ -66,7 +70,7 @@ class Nemesis:
         for number in list(self._active_faults):
             self._end_fault(number)
         for machine in self.cluster.machines:
-            machine.keep_power()
+            machine.cancel_power_cut()
         self.cluster.world.note("", "all faults have ended")
 
     def _inject_next_fault(self) -> None:
@@ -128,12 +132,12 @@ def kill(nemesis: Nemesis) -> FaultCleanup:
 
 
 def _keep_machine_down(machine: Machine) -> FaultCleanup:
-    machine.held = True
+    machine.is_restart_disabled = True
 
-    def release() -> None:
-        machine.held = machine.told_removed
+    def allow_restart() -> None:
+        machine.is_restart_disabled = machine.stopped_after_removal
 
-    return release
+    return allow_restart
 
 
 def stop(nemesis: Nemesis) -> FaultCleanup:
@@ -176,20 +180,20 @@ def depose_leader(nemesis: Nemesis) -> FaultCleanup:
     leader.pause()
     wake = cluster.world.clock.callLater(random.uniform(2.0, 4.0), leader.resume)
 
-    def end() -> None:
+    def end_fault() -> None:
         if wake.active():
             wake.cancel()
             leader.resume()
         cluster.world.network.heal()
 
-    return end
+    return end_fault
 
 
 def degrade_network(nemesis: Nemesis) -> FaultCleanup:
     """Drop, delay, reorder and duplicate peer messages."""
     random, net = nemesis.random, nemesis.cluster.world.network
     slowest = random.choice((0.002, 0.02, 0.2))
-    net.faults = Faults(
+    net.faults = LinkFaults(
         latency_seconds=(0.0003, slowest),
         drop=random.choice((0.0, 0.02, 0.1, 0.3)),
         duplicate=random.choice((0.0, 0.05)),
@@ -197,10 +201,10 @@ def degrade_network(nemesis: Nemesis) -> FaultCleanup:
     )
     nemesis.cluster.world.note("", f"the network: {net.faults}")
 
-    def end() -> None:
-        net.faults = Faults()
+    def end_fault() -> None:
+        net.faults = LinkFaults()
 
-    return end
+    return end_fault
 
 
 def silence(nemesis: Nemesis) -> FaultCleanup:
@@ -216,24 +220,24 @@ def silence(nemesis: Nemesis) -> FaultCleanup:
 def slow_down_dns(nemesis: Nemesis) -> FaultCleanup:
     """Slow down DNS lookups, delaying the peer connections of starting members."""
     net = nemesis.cluster.world.network
-    net.lookup_seconds = nemesis.random.uniform(1.0, 10.0)
-    nemesis.cluster.world.note("", f"DNS lookups take {net.lookup_seconds:.1f} s")
+    net.dns_delay_seconds = nemesis.random.uniform(1.0, 10.0)
+    nemesis.cluster.world.note("", f"DNS lookups take {net.dns_delay_seconds:.1f} s")
 
-    def end() -> None:
-        net.lookup_seconds = 0.0
+    def end_fault() -> None:
+        net.dns_delay_seconds = 0.0
 
-    return end
+    return end_fault
 
 
 def drop_client_messages(nemesis: Nemesis) -> FaultCleanup:
     """Drop some client requests and responses."""
-    road = nemesis.road
-    road.drop = nemesis.random.choice((0.02, 0.1))
+    client_network = nemesis.client_network
+    client_network.drop = nemesis.random.choice((0.02, 0.1))
 
-    def end() -> None:
-        road.drop = 0.0
+    def end_fault() -> None:
+        client_network.drop = 0.0
 
-    return end
+    return end_fault
 
 
 def change_membership(nemesis: Nemesis) -> FaultCleanup:
@@ -253,7 +257,7 @@ def shift_clock(nemesis: Nemesis) -> FaultCleanup:
     random, cluster = nemesis.random, nemesis.cluster
     seconds = random.choice((-1.0, 1.0)) * random.choice((1.0, 60.0, 3600.0)) * random.uniform(0.1, 6.0)
     for machine in cluster.machines if random.random() < 0.5 else [nemesis.choose_victim()]:
-        machine.set_clock(seconds)
+        machine.shift_wall_clock(seconds)
     return _no_cleanup
 
 
@@ -267,30 +271,30 @@ def suspend(nemesis: Nemesis) -> FaultCleanup:
 def exceed_quota(nemesis: Nemesis) -> FaultCleanup:
     """Temporarily lower a member's quota to trigger NOSPACE; the operator disarms the alarm later."""
     machine = nemesis.choose_victim()
-    if machine.life is None or machine.life.assembly is None:
+    if machine.process is None or machine.process.assembly is None:
         return _no_cleanup
     machine.note("has reached its quota")
-    quota = machine.life.assembly.member.quota
+    quota = machine.process.assembly.member.quota
     before, quota.bytes_max = quota.bytes_max, 1
 
-    def end() -> None:
+    def end_fault() -> None:
         quota.bytes_max = before
         quota.refresh_free_bytes()
 
-    return end
+    return end_fault
 
 
 def slow_disk(nemesis: Nemesis) -> FaultCleanup:
     """Increase one machine's disk latency."""
     machine = nemesis.choose_victim()
     machine.slow_disk(nemesis.random.choice((10.0, 50.0, 200.0)))
-    return machine.mend_disk
+    return machine.clear_disk_faults
 
 
 def slow_down_wal(nemesis: Nemesis) -> FaultCleanup:
     """Delay one member's WAL saves by less than an election timeout, so that a leader keeps leading."""
     machine = nemesis.choose_victim()
-    if machine.life is None or (thread := machine.life.wal_thread) is None:
+    if machine.process is None or (thread := machine.process.wal_thread) is None:
         return _no_cleanup
     thread.extra_delay_seconds = nemesis.random.choice((0.03, 0.3, 0.8))
     machine.note(f"needs {thread.extra_delay_seconds} s more for each WAL save")
@@ -300,7 +304,7 @@ def slow_down_wal(nemesis: Nemesis) -> FaultCleanup:
 def stall_wal(nemesis: Nemesis) -> FaultCleanup:
     """Stall one member's WAL saves."""
     machine = nemesis.choose_victim()
-    if machine.life is None or (thread := machine.life.wal_thread) is None:
+    if machine.process is None or (thread := machine.process.wal_thread) is None:
         return _no_cleanup
     machine.note("has a stalled WAL")
     thread.stall()
@@ -310,19 +314,19 @@ def stall_wal(nemesis: Nemesis) -> FaultCleanup:
 def stall_backend(nemesis: Nemesis) -> FaultCleanup:
     """Stall one member's backend, and shrink its write buffer so that the workload can fill it."""
     machine = nemesis.choose_victim()
-    life = machine.life
-    if life is None or life.assembly is None or (thread := life.backend_thread) is None:
+    process = machine.process
+    if process is None or process.assembly is None or (thread := process.backend_thread) is None:
         return _no_cleanup
     machine.note("has a stalled backend")
-    pending = life.assembly.member.pending
-    pending.operations_max = nemesis.random.choice((20, 100, OPERATIONS_MAX))
+    pending = process.assembly.member.pending
+    pending.operations_max = nemesis.random.choice((20, 100, BUFFERED_OPERATIONS_MAX))
     thread.stall()
 
-    def end() -> None:
-        pending.operations_max = OPERATIONS_MAX
+    def end_fault() -> None:
+        pending.operations_max = BUFFERED_OPERATIONS_MAX
         thread.resume()
 
-    return end
+    return end_fault
 
 
 def fail_disk(nemesis: Nemesis) -> FaultCleanup:
@@ -332,7 +336,7 @@ def fail_disk(nemesis: Nemesis) -> FaultCleanup:
         machine.fill_disk(nemesis.random.randrange(20_000))
     else:
         machine.break_disk(only_syncs=nemesis.random.random() < 0.7)
-    return machine.mend_disk
+    return machine.clear_disk_faults
 
 
 def _no_cleanup() -> None:
@@ -366,7 +370,7 @@ FAULT_KINDS: Mapping[str, tuple[Callable[[Nemesis], FaultCleanup], float, float]
 """Maps each fault name to its function and its minimum and maximum duration in seconds."""
 
 
-def kinds(text: str) -> tuple[str, ...]:
+def parse_fault_kinds(text: str) -> tuple[str, ...]:
     """
     Parse a comma-separated list of fault names, or ``all`` or ``none``.
 

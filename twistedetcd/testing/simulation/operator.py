@@ -25,7 +25,7 @@ from twistedetcd.pb.rpc_pb2 import (
     MemberRemoveRequest,
     MoveLeaderRequest,
 )
-from twistedetcd.testing.simulation.caller import Caller, Outcome
+from twistedetcd.testing.simulation.caller import Caller, CallOutcome
 from twistedetcd.testing.simulation.cluster import Cluster, joining_config
 
 EXTRA_MEMBERS_MAX = 2
@@ -75,15 +75,15 @@ class MembershipOperator:
     def _start_membership_change(self, work: Any) -> None:
         self.is_changing_membership = True
 
-        def finished(result: object) -> None:
+        def on_change_finished(result: object) -> None:
             self.is_changing_membership = False
             if isinstance(result, Failure):
                 self._caller.world.problem("", f"the operator failed: {result.getTraceback()}")
 
-        Deferred.fromCoroutine(work).addBoth(finished)
+        Deferred.fromCoroutine(work).addBoth(on_change_finished)
 
-    async def _send_request(self, request: Any) -> Outcome:
-        serving = [machine for machine in self._cluster.machines if machine.serves]
+    async def _send_request(self, request: Any) -> CallOutcome:
+        serving = [machine for machine in self._cluster.machines if machine.is_serving]
         return await self._caller.ask(self._random.choice(serving or self._cluster.machines), request, 8.0)
 
     async def _list_members(self) -> Sequence[Member]:

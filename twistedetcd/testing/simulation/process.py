@@ -50,32 +50,32 @@ class MemberProcess:
         assembly: The member; ``None`` until it has read its disk.
         wal_thread: Syncs the WAL, unless the reactor does; ``None`` before startup.
         backend_thread: Writes to the backend; ``None`` before startup.
-        serves: Whether clients can be served.
-        dead: Whether the process has ended; any remaining work has no visible effect.
+        is_serving: Whether clients can be served.
+        has_exited: Whether the process has ended; any remaining work has no visible effect.
         connected_clients: The connected clients, in a dict for deterministic order.
     """
 
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
-        self.number = machine.lives
+        self.number = machine.start_count
         self.clock = MachineClock(
-            machine.world.clock, machine.rate, machine.random.uniform(0.0, UPTIME_SECONDS_MAX)
+            machine.world.clock, machine.clock_rate, machine.random.uniform(0.0, UPTIME_SECONDS_MAX)
         )
         self.clock.failed = self._report_exception
         self.reactor: WallClockReactor | None = None
-        if machine.is_application:
-            self.reactor = WallClockReactor(self.clock, machine.wall_offset)
+        if machine.is_embedded:
+            self.reactor = WallClockReactor(self.clock, machine.wall_clock_offset)
         self.assembly: MemberAssembly | None = None
         self.wal_thread: SimulatedThreads | None = None
         self.backend_thread: SimulatedThreads | None = None
-        self.serves = self.dead = False
+        self.is_serving = self.has_exited = False
         self.connected_clients: dict[ConnectedClient, None] = {}
         self._cleanup_callbacks: list[Callable[[], object]] = []
         self._is_stopping = False
         self._transport = machine.world.network.transport(machine.member_id, self.clock)
 
     def __repr__(self) -> str:
-        return "serving" if self.serves else "starting"
+        return "serving" if self.is_serving else "starting"
 
     def begin(self) -> None:
         """Schedule the member's startup."""
@@ -84,7 +84,7 @@ class MemberProcess:
     def _start_member(self) -> None:
         machine = self.machine
         try:
-            host = self._build_host(machine.entrance())
+            host = self._build_host(machine.join_info_if_needed())
             self.assembly = assembly = MemberAssembly(machine.config, host, self._cleanup_callbacks)
             assembly.member.apply_loop.on_raft_entry.append(self._check_voters)
             assembly.member.apply_loop.on_caught_up.append(self._check_voters)
@@ -103,10 +103,10 @@ class MemberProcess:
         self.backend_thread = SimulatedThreads(self.clock, files, random, 1)
         return HostEnvironment(
             clock=clock,
-            wall_clock=lambda: self.clock.seconds() + machine.wall_offset,
+            wall_clock=lambda: self.clock.seconds() + machine.wall_clock_offset,
             files=files,
             open_backend=lambda directory: (
-                MemoryBackend() if machine.forgetful else JournalBackend(files, directory)
+                MemoryBackend() if machine.has_volatile_backend else JournalBackend(files, directory)
             ),
             log_options=lambda directory, busy: LogOptions(
                 run_in_worker=worker,
@@ -125,7 +125,7 @@ class MemberProcess:
         )
 
     def _on_ready(self, _: None) -> None:
-        self.serves = True
+        self.is_serving = True
         self.machine.note("serves clients")
         # A snapshot may just have arrived, whose configuration Raft has already taken over.
         assert self.assembly is not None, "a serving member must be initialized"
@@ -135,30 +135,30 @@ class MemberProcess:
 
     def _check_voters(self, *_: object) -> None:
         """Check Raft's configuration whenever it may have changed. Startup replays it step by step."""
-        if self.serves and self.assembly is not None and (text := voter_mismatch(self.assembly.member)):
+        if self.is_serving and self.assembly is not None and (text := voter_mismatch(self.assembly.member)):
             self.machine.world.problem(self.machine.name, text)
 
     def _on_startup_failure(self, failure: Failure) -> None:
-        if not (self.dead or self._is_stopping):
+        if not (self.has_exited or self._is_stopping):
             self._exit_on_error(failure.value)
 
     def _exit_on_error(self, error: BaseException | None) -> None:
         """Schedule the process's exit after a fatal error, and report the error if it is unexpected."""
-        if self.dead or self._is_stopping:
+        if self.has_exited or self._is_stopping:
             return
         self._is_stopping = True
-        self.serves = False
+        self.is_serving = False
         machine = self.machine
         text = f"{type(error).__name__}: {error}"
         if isinstance(error, MemberRemovedError):
-            machine.told_removed = machine.held = True
-        elif not machine.excused:
+            machine.stopped_after_removal = machine.is_restart_disabled = True
+        elif not machine.expected_failure_reason:
             machine.world.problem(machine.name, f"member exited unexpectedly: {text}")
-        self.clock.callLater(0, machine.exited, f"{text} ({machine.excused or 'unexpected'})")
+        self.clock.callLater(0, machine.exited, f"{text} ({machine.expected_failure_reason or 'unexpected'})")
 
     def _report_exception(self) -> None:
         """Report an exception that a reactor would have logged; called in the ``except`` clause."""
-        if not self.dead:
+        if not self.has_exited:
             failure = Failure()
             self.machine.world.problem(self.machine.name, f"raised: {failure.getTraceback()}")
 
@@ -167,32 +167,34 @@ class MemberProcess:
         self.clock.callLater(0, self._stop_member)
 
     def _stop_member(self) -> None:
-        if self._is_stopping or self.assembly is None or not self.serves:
+        if self._is_stopping or self.assembly is None or not self.is_serving:
             return
         self._is_stopping = True
-        self.serves = False
+        self.is_serving = False
         self.assembly.member.stop().addBoth(self._on_stopped)
 
     def _on_stopped(self, result: object) -> None:
         machine = self.machine
         if isinstance(result, Failure) and not (
-            machine.excused and result.check(BackendError, MemberError, OSError, StoppedError)
+            machine.expected_failure_reason and result.check(BackendError, MemberError, OSError, StoppedError)
         ):
             machine.world.problem(machine.name, f"member failed to shut down: {result.getTraceback()}")
-        while self._cleanup_callbacks and not self.dead:
+        while self._cleanup_callbacks and not self.has_exited:
             try:
                 self._cleanup_callbacks.pop()()
             except OSError as error:
-                if not (machine.excused or self.dead):  # dead: power was lost while closing
+                if not (
+                    machine.expected_failure_reason or self.has_exited
+                ):  # dead: power was lost while closing
                     machine.world.problem(machine.name, f"failed to close a resource: {error}")
-        if not self.dead:
+        if not self.has_exited:
             machine.exited("shutdown was requested")
 
     def end(self) -> None:
         """Terminate the process immediately and drop its connections."""
-        if not self.dead:
-            self.dead = True
-            self.serves = False
+        if not self.has_exited:
+            self.has_exited = True
+            self.is_serving = False
             self.clock.stop()
             self.machine.world.network.detach(self.machine.member_id, self._transport)
             connected, self.connected_clients = self.connected_clients, {}

@@ -83,19 +83,19 @@ class LeaseRenewer:
         leases = [*range(-RENEWALS_PER_BURST, 0), revoked]
         expected = iter(leases)
 
-        def received(message: bytes) -> None:
+        def on_renewal_response(message: bytes) -> None:
             response, lease = LeaseKeepAliveResponse.FromString(message), next(expected, None)
             if (lease, 0) != (response.ID, response.TTL):
                 world.problem(name, f"a burst's renewal of lease {lease} got {response.ID}, {response.TTL}")
 
-        def ended(code: Code, text: str) -> None:
+        def on_stream_ended(code: Code, text: str) -> None:
             if text == TooManyRequestsError.message:
                 world.problem(name, "a burst of renewals was refused for load")
             elif code is Code.OK and next(expected, None) is not None:
                 world.problem(name, "a burst of renewals ended without all its responses")
             self.burst_count += code is Code.OK
 
-        call = self._caller.call(received, ended)
+        call = self._caller.call(on_renewal_response, on_stream_ended)
         call.begin(machine, KEEP_ALIVE_PATH, None)
         call.send_batch([LeaseKeepAliveRequest(ID=lease).SerializeToString() for lease in leases])
         call.half_close()

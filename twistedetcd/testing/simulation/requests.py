@@ -16,7 +16,7 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnRequest,
 )
 
-KEYS = [b"a", b"ab", b"b", b"c", b"d", b"e", b"f/1", b"f/2"]
+WORKLOAD_KEYS = [b"a", b"ab", b"b", b"c", b"d", b"e", b"f/1", b"f/2"]
 KEY_RANGES = [(b"a", b"c"), (b"c", b"\0"), (b"f/", b"f0"), (b"\0", b"\0"), (b"b", b"e")]
 TXN_OPERATIONS_MAX = 3
 TXN_DEPTH_MAX = 2
@@ -50,7 +50,7 @@ class RequestGenerator:
 
     def key(self) -> bytes:
         """Return a random key."""
-        return self._random.choice(KEYS)
+        return self._random.choice(WORKLOAD_KEYS)
 
     def put(self, key: bytes = b"") -> PutRequest:
         """Return a put request with random options."""
@@ -102,11 +102,11 @@ class RequestGenerator:
 
     def txn(self) -> TxnRequest:
         """Return a random, possibly nested, transaction."""
-        keys = self._random.sample(KEYS, len(KEYS))
+        keys = self._random.sample(WORKLOAD_KEYS, len(WORKLOAD_KEYS))
         return TxnRequest(
             compare=[self._random_compare() for _ in range(self._random.randrange(3))],
             success=self._random_branch(keys),
-            failure=self._random_branch(self._random.sample(KEYS, len(KEYS))),
+            failure=self._random_branch(self._random.sample(WORKLOAD_KEYS, len(WORKLOAD_KEYS))),
         )
 
     def compare_and_swap(self, key: bytes, mod_revision: int) -> TxnRequest:

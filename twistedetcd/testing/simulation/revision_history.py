@@ -47,8 +47,8 @@ class RevisionHistory:
             [self._changes_by_revision[revision] for revision in sorted(self._changes_by_revision)]
         )
 
-    def _attach_change_listener(self, life: MemberProcess) -> None:
-        ChangeListener(self, life)
+    def _attach_change_listener(self, process: MemberProcess) -> None:
+        ChangeListener(self, process)
 
     def record_events(self, member_name: str, events: Sequence[bytes]) -> None:
         """Record a member's watch events and report any revision that differs from earlier reports."""
@@ -74,16 +74,16 @@ class ChangeListener:
 
     ready = True
 
-    def __init__(self, chronicle: RevisionHistory, life: MemberProcess) -> None:
-        assert life.assembly is not None, "the member must be initialized"
+    def __init__(self, chronicle: RevisionHistory, process: MemberProcess) -> None:
+        assert process.assembly is not None, "the member must be initialized"
         self._history = chronicle
-        self._process = life
-        self._watches = life.assembly.member.watches
+        self._process = process
+        self._watches = process.assembly.member.watches
         self._watches.watch(b"\0", b"", self)
 
     def changed(self, watches: Sequence[Any], batch: Any) -> Sequence[Any]:
         """Record a batch of watch events, unless the member has crashed."""
-        if not self._process.dead:
+        if not self._process.has_exited:
             self._history.record_events(self._process.machine.name, batch.events)
         return ()
 

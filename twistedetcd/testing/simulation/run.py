@@ -111,11 +111,11 @@ class Simulation:
         self.cluster = Cluster(world, founding_configs(members, *flags), flags)
         backend_random = world.random("engines")
         for machine in self.cluster.machines:
-            machine.forgetful = backend_random.random() < VOLATILE_BACKEND_PROBABILITY
-        self.record = Record()
-        self.road = NetworkConditions()
+            machine.has_volatile_backend = backend_random.random() < VOLATILE_BACKEND_PROBABILITY
+        self.client_history = Record()
+        self.client_network = NetworkConditions()
         self.operator = MembershipOperator(self._new_caller("op", NetworkConditions()), self.cluster)
-        self.nemesis = Nemesis(self.cluster, kinds, self.road, self.operator)
+        self.nemesis = Nemesis(self.cluster, kinds, self.client_network, self.operator)
         machines = self.cluster.machines
         callers = [self._new_caller(f"c{number}") for number in range(1, CLIENT_COUNT + 1)]
         self.clients = [
@@ -135,9 +135,9 @@ class Simulation:
             WatchClient(self._new_caller(f"w{number}"), machines) for number in range(1, WATCHER_COUNT + 1)
         ]
 
-    def _new_caller(self, name: str, road: NetworkConditions | None = None) -> Caller:
+    def _new_caller(self, name: str, client_network: NetworkConditions | None = None) -> Caller:
         random = self.world.random(f"road of {name}")
-        caller = Caller(self.world, name, random, road or self.road, self.record)
+        caller = Caller(self.world, name, random, client_network or self.client_network, self.client_history)
         # These clients send requests that require root.
         caller.user = ROOT_USER if name in ("op", "end", "c1", "c2") else UNRESTRICTED_USER
         return caller
@@ -159,7 +159,7 @@ class Simulation:
     def _run_and_verify(self, seconds: float) -> SimulationResult:
         world, cluster = self.world, self.cluster
         cluster.start()
-        if not cluster.wait_until(lambda: all(m.serves for m in cluster.machines), START_TIMEOUT_SECONDS):
+        if not cluster.wait_until(lambda: all(m.is_serving for m in cluster.machines), START_TIMEOUT_SECONDS):
             world.problem("", f"the cluster did not start: {cluster.machines}")
             return self._build_outcome([])
         running = [client.run() for client in self.clients]
@@ -195,7 +195,7 @@ class Simulation:
             elif done.result is not None:
                 done.addErrback(lambda failure: world.problem("", failure.getTraceback()))
         if self.administrator is not None:
-            self.administrator.check()
+            self.administrator.check_permission_enforcement()
         return self._build_outcome(self._verify_history(healed_at))
 
     def _wait_for_recovery(self) -> bool:
@@ -223,7 +223,7 @@ class Simulation:
         check_membership(self.cluster)
         led = [(healed_at, world.clock.seconds())]
         return check(
-            History(self.record.operations, self.record.watches),
+            History(self.client_history.operations, self.client_history.watches),
             self.cluster.chronicle.witness(),
             members=members,
             terms=LeaseTerms(drift=CLOCK_DRIFT_MAX, grace=LEASE_GRACE_SECONDS, led=led),
@@ -243,7 +243,7 @@ class Simulation:
         }
 
     def _build_outcome(self, violations: Sequence[Violation]) -> SimulationResult:
-        operations = self.record.operations
+        operations = self.client_history.operations
         refusals = Counter(
             operation.outcome.text.removeprefix(f"{NoSpaceError.code.name} ")
             for operation in operations
@@ -252,10 +252,10 @@ class Simulation:
         counts = Counter(
             calls=len(operations),
             unknown=sum(isinstance(operation.outcome, Unknown) for operation in operations),
-            watches=len(self.record.watches),
-            events=sum(len(one.events) for watch in self.record.watches for _, one in watch.received),
+            watches=len(self.client_history.watches),
+            events=sum(len(one.events) for watch in self.client_history.watches for _, one in watch.received),
             revisions=self.cluster.chronicle.revision,
-            lives=sum(machine.lives for machine in [*self.cluster.machines, *self.cluster.retired]),
+            lives=sum(machine.start_count for machine in [*self.cluster.machines, *self.cluster.retired]),
             snapshots=self.world.network.arrived["image taken"],
             term=self.cluster.term,
             added=self.cluster.added,

@@ -11,7 +11,7 @@ from twistedetcd.errors import Code
 from twistedetcd.pb.rpc_pb2 import WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse
 from twistedetcd.testing.checks import Watch
 from twistedetcd.testing.simulation.caller import Caller
-from twistedetcd.testing.simulation.requests import KEY_RANGES, KEYS
+from twistedetcd.testing.simulation.requests import KEY_RANGES, WORKLOAD_KEYS
 
 if TYPE_CHECKING:
     from twistedetcd.testing.simulation.calls import ClientCall
@@ -68,7 +68,7 @@ class WatchClient:
 
     def _new_watch_request(self) -> WatchCreateRequest:
         random = self._random
-        key, end = random.choice(KEY_RANGES) if random.random() < 0.7 else (random.choice(KEYS), b"")
+        key, end = random.choice(KEY_RANGES) if random.random() < 0.7 else (random.choice(WORKLOAD_KEYS), b"")
         request = WatchCreateRequest(key=key, range_end=end)
         where = random.choice(("now", "now", "past", "future"))
         if where == "past":

@@ -45,10 +45,10 @@ class World:
         """Return an independent random number generator derived from the seed and ``purpose``."""
         return Random(f"{self.seed} {purpose}")
 
-    def assembled(self, life: MemberProcess) -> None:
+    def assembled(self, process: MemberProcess) -> None:
         """Call `on_assembled` for a member that has read its disk, and is about to start."""
         for callback in self.on_assembled:
-            callback(life)
+            callback(process)
 
     def note(self, who: str, text: str) -> None:
         """Append a line to the simulation's event log."""

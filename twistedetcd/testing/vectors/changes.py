@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from twistedetcd.raft.confchange import Changer
+from twistedetcd.raft.confchange import ConfChanger
 from twistedetcd.raft.describe import describe
 from twistedetcd.raft.errors import ConfChangeError, InvariantError
 from twistedetcd.raft.progress import Inflights, Progress
 from twistedetcd.raft.types import ConfState
 from twistedetcd.testing.vectors.proposing import parse_conf_changes
-from twistedetcd.testing.vectors.syntax import CommandError, Directive, VectorError, boolean
+from twistedetcd.testing.vectors.syntax import CommandError, Directive, VectorError, parse_boolean_argument
 
 COMMANDS = frozenset({"simple", "enter-joint", "leave-joint"})
 
@@ -33,13 +33,15 @@ class ConfChangeRunner:
 
     def _apply_change(self, directive: Directive) -> str:
         changes = parse_conf_changes(directive.input)
-        changer = Changer(
+        changer = ConfChanger(
             self._configuration, self._progress_by_member, self._last_index, self._inflights_template
         )
         if directive.command == "simple":
             changer.simple(changes)
         elif directive.command == "enter-joint":
-            auto_leave = [boolean(value) for key, value in directive.options() if key == "autoleave"]
+            auto_leave = [
+                parse_boolean_argument(value) for key, value in directive.options() if key == "autoleave"
+            ]
             if len(auto_leave) > 1:
                 raise VectorError("enter-joint takes one autoleave argument")
             changer.enter_joint(changes, auto_leave=any(auto_leave))

@@ -14,7 +14,7 @@ from twistedetcd.testing.vectors.environment import Environment, Node
 from twistedetcd.testing.vectors.nodes import add_nodes
 from twistedetcd.testing.vectors.proposing import propose, propose_conf_change
 from twistedetcd.testing.vectors.rendering import format_entry
-from twistedetcd.testing.vectors.syntax import CommandError, Directive, VectorError, number
+from twistedetcd.testing.vectors.syntax import CommandError, Directive, VectorError, parse_number_argument
 
 Command: TypeAlias = Callable[[Environment, Directive], None]
 
@@ -45,7 +45,7 @@ def _breakpoint(environment: Environment, directive: Directive) -> None:
 
 def _campaign(environment: Environment, directive: Directive) -> None:
     """``campaign ID``: start an election on a node."""
-    environment.node(directive.first_id()).raft.campaign()
+    environment.node(directive.first_node_id()).raft.campaign()
 
 
 def _compact_log(environment: Environment, directive: Directive) -> None:
@@ -58,7 +58,7 @@ def _compact_log(environment: Environment, directive: Directive) -> None:
 
 def _forget_leader(environment: Environment, directive: Directive) -> None:
     """``forget-leader ID``: make a node forget its current leader."""
-    environment.node(directive.first_id()).raft.forget_leader()
+    environment.node(directive.first_node_id()).raft.forget_leader()
 
 
 def _set_log_level(environment: Environment, directive: Directive) -> None:
@@ -70,7 +70,7 @@ def _set_log_level(environment: Environment, directive: Directive) -> None:
 
 def _print_raft_log(environment: Environment, directive: Directive) -> None:
     """``raft-log ID``: print the entries in a node's storage."""
-    _print_stored_entries(environment, environment.node(directive.first_id()))
+    _print_stored_entries(environment, environment.node(directive.first_node_id()))
 
 
 def _print_stored_entries(environment: Environment, node: Node) -> None:
@@ -97,7 +97,7 @@ def _request_read_index(environment: Environment, directive: Directive) -> None:
     """``read-index ID WORD``: send a ReadIndex request with WORD as its context."""
     if len(directive.arguments) != 2:
         raise VectorError("read-index needs a node ID and a request context")
-    environment.node(directive.first_id()).raft.read_index(directive.arguments[1].key.encode())
+    environment.node(directive.first_node_id()).raft.read_index(directive.arguments[1].key.encode())
 
 
 def _report_snapshot(environment: Environment, directive: Directive) -> None:
@@ -111,53 +111,53 @@ def _report_snapshot(environment: Environment, directive: Directive) -> None:
 
 def _report_unreachable(environment: Environment, directive: Directive) -> None:
     """``report-unreachable ID TO``: report to node ID that node TO is unreachable."""
-    if len(directive.ids()) != 2:
+    if len(directive.node_ids()) != 2:
         raise CommandError(
             "must specify exactly two node indexes: node on which to report, and reported node"
         )
-    id, to = directive.ids()
+    id, to = directive.node_ids()
     environment.node(id).raft.report_unreachable(to)
 
 
 def _set_randomized_election_timeout(environment: Environment, directive: Directive) -> None:
     """``set-randomized-election-timeout ID timeout=TICKS``: override the timeout until its next reset."""
-    timeouts = [number(value) for key, value in directive.options() if key == "timeout"]
+    timeouts = [parse_number_argument(value) for key, value in directive.options() if key == "timeout"]
     if len(timeouts) != 1:
         raise VectorError("set-randomized-election-timeout needs timeout=TICKS")
     # The only use of Raft's private state: the public API deliberately cannot set this timeout.
-    environment.node(directive.first_id()).raft._raft.randomized_election_ticks = timeouts[0]
+    environment.node(directive.first_node_id()).raft._raft.randomized_election_ticks = timeouts[0]
 
 
 def _print_progress(environment: Environment, directive: Directive) -> None:
     """``status ID``: print the leader's replication progress for each member."""
-    for id, progress in environment.node(directive.first_id()).raft.status().progress.items():
+    for id, progress in environment.node(directive.first_node_id()).raft.status().progress.items():
         environment.output.write(f"{id}: {progress}\n")
 
 
 def _tick_election(environment: Environment, directive: Directive) -> None:
     """``tick-election ID``: tick a node through one election timeout."""
-    raft = environment.node(directive.first_id()).raft
+    raft = environment.node(directive.first_node_id()).raft
     for _ in range(raft.config.election_ticks):
         raft.tick()
 
 
 def _tick_heartbeat(environment: Environment, directive: Directive) -> None:
     """``tick-heartbeat ID``: tick a node through one heartbeat interval."""
-    raft = environment.node(directive.first_id()).raft
+    raft = environment.node(directive.first_node_id()).raft
     for _ in range(raft.config.heartbeat_ticks):
         raft.tick()
 
 
 def _transfer_leadership(environment: Environment, directive: Directive) -> None:
     """``transfer-leadership from=ID to=ID``: start a leadership transfer."""
-    node_ids = {key: number(value) for key, value in directive.options()}
+    node_ids = {key: parse_number_argument(value) for key, value in directive.options()}
     if node_ids.keys() != {"from", "to"}:
         raise VectorError("transfer-leadership needs from=ID and to=ID")
     environment.node(node_ids["from"]).raft.transfer_leader(node_ids["to"])
 
 
 def _parse_two_node_ids(directive: Directive) -> tuple[int, int]:
-    ids = directive.ids()
+    ids = directive.node_ids()
     if len(ids) != 2:
         raise VectorError(f"{directive.command} needs two numbers as arguments")
     return ids[0], ids[1]

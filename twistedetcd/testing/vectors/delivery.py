@@ -11,7 +11,7 @@ from twistedetcd.raft.types import Message, MessageType
 from twistedetcd.testing.vectors.driving import handle_ready, process_next_append, process_next_apply
 from twistedetcd.testing.vectors.environment import Environment, Node
 from twistedetcd.testing.vectors.rendering import format_message
-from twistedetcd.testing.vectors.syntax import Directive, VectorError, number
+from twistedetcd.testing.vectors.syntax import Directive, VectorError, parse_number_argument
 
 _MESSAGE_TYPE_BY_NAME = {message_type_name(kind): kind for kind in MessageType}
 _STABILIZE_ROUNDS_MAX = 10_000
@@ -23,9 +23,9 @@ def deliver_msgs(environment: Environment, directive: Directive) -> None:
     kind = None
     for argument in directive.arguments:
         if not argument.values:
-            recipients.append((number(argument.key), False))
+            recipients.append((parse_number_argument(argument.key), False))
         elif argument.key == "drop":
-            recipients += [(number(value), True) for value in argument.values]
+            recipients += [(parse_number_argument(value), True) for value in argument.values]
         elif argument.key == "type":
             kind = _MESSAGE_TYPE_BY_NAME.get(argument.values[-1])
             if kind is None:
@@ -58,7 +58,7 @@ def _deliver_or_drop(
 
 def send_snapshot(environment: Environment, directive: Directive) -> None:
     """``send-snapshot FROM TO``: queue a snapshot message, regardless of the recipient's progress."""
-    ids = directive.ids()
+    ids = directive.node_ids()
     if len(ids) != 2:
         raise VectorError("send-snapshot needs two nodes: the sender and the receiver")
     node = environment.node(ids[0])
@@ -75,7 +75,7 @@ def stabilize(environment: Environment, directive: Directive) -> None:
             if key != "log-level":
                 raise VectorError(f"stabilize has no option {key}")
             environment.output.set_level(value)
-        nodes = [environment.node(id) for id in directive.ids()] or environment.nodes
+        nodes = [environment.node(id) for id in directive.node_ids()] or environment.nodes
         for _ in range(_STABILIZE_ROUNDS_MAX):
             if not _stabilize_round(environment, nodes):
                 return

@@ -32,7 +32,7 @@ def _for_each_node(
     description: str,
     work: Callable[[Environment, Node], None],
 ) -> None:
-    ids = directive.ids()
+    ids = directive.node_ids()
     for id in ids:
         node = environment.node(id)
         if len(ids) == 1:
@@ -47,7 +47,7 @@ def handle_ready(environment: Environment, node: Node) -> None:
     """Print and process one Ready, even an empty one, queueing its messages before advancing."""
     ready = node.raft.ready()
     environment.output.write(format_ready(ready))
-    if not node.asynchronous:
+    if not node.has_async_storage:
         _save_to_storage(node, ready.hard_state, ready.entries, ready.snapshot)
         _apply_entries(node, ready.committed)
     for message in ready.messages:
@@ -57,7 +57,7 @@ def handle_ready(environment: Environment, node: Node) -> None:
             node.apply_queue.append(message)
         else:
             environment.messages.append(message)
-    if not node.asynchronous:
+    if not node.has_async_storage:
         node.raft.advance()
 
 

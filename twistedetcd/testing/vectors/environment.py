@@ -94,7 +94,7 @@ class Node:
 
     raft: RawNode
     storage: SnapshotHistoryStorage
-    asynchronous: bool
+    has_async_storage: bool
     append_queue: deque[Message] = field(default_factory=deque)
     apply_queue: deque[Message] = field(default_factory=deque)
 

@@ -10,7 +10,13 @@ from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import NO_LIMIT, ConfState, Snapshot
 from twistedetcd.testing.vectors.environment import Environment, Node, SnapshotHistoryStorage
-from twistedetcd.testing.vectors.syntax import CommandError, Directive, VectorError, boolean, number
+from twistedetcd.testing.vectors.syntax import (
+    CommandError,
+    Directive,
+    VectorError,
+    parse_boolean_argument,
+    parse_number_argument,
+)
 
 _DEFAULT_RAFT_CONFIG: dict[str, Any] = {
     "election_ticks": 3,
@@ -21,18 +27,18 @@ _DEFAULT_RAFT_CONFIG: dict[str, Any] = {
     "pre_vote": False,
 }
 _RAFT_CONFIG_OPTIONS: dict[str, tuple[str, Callable[[str], Any]]] = {
-    "async-storage-writes": ("async_storage_writes", boolean),
-    "checkquorum": ("check_quorum", boolean),
-    "disable-conf-change-validation": ("disable_conf_change_validation", boolean),
-    "disable-proposal-forwarding": ("disable_proposal_forwarding", boolean),
-    "index": ("applied", number),
-    "inflight": ("max_inflight_messages", number),
-    "inflight-bytes": ("max_inflight_bytes", number),
-    "max-committed-size-per-ready": ("max_committed_bytes_per_ready", number),
-    "max-size-per-msg": ("max_bytes_per_message", number),
-    "max-uncommitted-size": ("max_uncommitted_bytes", number),
-    "prevote": ("pre_vote", boolean),
-    "step-down-on-removal": ("step_down_on_removal", boolean),
+    "async-storage-writes": ("async_storage_writes", parse_boolean_argument),
+    "checkquorum": ("check_quorum", parse_boolean_argument),
+    "disable-conf-change-validation": ("disable_conf_change_validation", parse_boolean_argument),
+    "disable-proposal-forwarding": ("disable_proposal_forwarding", parse_boolean_argument),
+    "index": ("applied", parse_number_argument),
+    "inflight": ("max_inflight_messages", parse_number_argument),
+    "inflight-bytes": ("max_inflight_bytes", parse_number_argument),
+    "max-committed-size-per-ready": ("max_committed_bytes_per_ready", parse_number_argument),
+    "max-size-per-msg": ("max_bytes_per_message", parse_number_argument),
+    "max-uncommitted-size": ("max_uncommitted_bytes", parse_number_argument),
+    "prevote": ("pre_vote", parse_boolean_argument),
+    "step-down-on-removal": ("step_down_on_removal", parse_boolean_argument),
 }
 """The `Config` field and value parser for each ``add-nodes`` option."""
 _LEASE_BASED_BY_OPTION = {"safe": False, "lease-based": True}
@@ -46,20 +52,20 @@ class _NodeTemplate:
     voters: list[int] = field(default_factory=list)
     learners: list[int] = field(default_factory=list)
     index: int = 0
-    content: bytes = b""
+    snapshot_data: bytes = b""
 
     def set_option(self, key: str, value: str) -> None:
         if key in _RAFT_CONFIG_OPTIONS:
             name, read = _RAFT_CONFIG_OPTIONS[key]
             self.config[name] = read(value)
             if key == "index":
-                self.index = number(value)
+                self.index = parse_number_argument(value)
         elif key == "voters":
-            self.voters.append(number(value))
+            self.voters.append(parse_number_argument(value))
         elif key == "learners":
-            self.learners.append(number(value))
+            self.learners.append(parse_number_argument(value))
         elif key == "content":
-            self.content = value.encode()
+            self.snapshot_data = value.encode()
         elif key == "read-only":
             if value not in _LEASE_BASED_BY_OPTION:
                 raise CommandError(f'invalid read-only option "{value}"')
@@ -70,7 +76,7 @@ class _NodeTemplate:
     def snapshot(self) -> Snapshot:
         """Return the nodes' initial snapshot, which may be empty."""
         conf_state = ConfState(tuple(self.voters), tuple(self.learners))
-        snapshot = Snapshot(self.index, 0, conf_state, self.content)
+        snapshot = Snapshot(self.index, 0, conf_state, self.snapshot_data)
         if snapshot == Snapshot():
             return snapshot
         if self.index <= 1:
@@ -84,7 +90,7 @@ def add_nodes(environment: Environment, directive: Directive) -> None:
     for key, value in directive.options():
         template.set_option(key, value)
     snapshot = template.snapshot()
-    for _ in range(directive.first_id()):
+    for _ in range(directive.first_node_id()):
         environment.nodes.append(_new_node(environment, snapshot, template.config))
 
 

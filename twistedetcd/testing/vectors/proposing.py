@@ -46,12 +46,12 @@ def propose(environment: Environment, directive: Directive) -> None:
     """``propose ID WORD``: propose an entry with WORD as its data."""
     if len(directive.arguments) != 2 or directive.arguments[1].values:
         raise VectorError("propose needs a node and one word of entry data")
-    environment.node(directive.first_id()).raft.propose([directive.arguments[1].key.encode()])
+    environment.node(directive.first_node_id()).raft.propose([directive.arguments[1].key.encode()])
 
 
 def propose_conf_change(environment: Environment, directive: Directive) -> None:
     """``propose-conf-change ID [v1=BOOL] [transition=auto|implicit|explicit]``: propose the input changes."""
-    node = environment.node(directive.first_id())
+    node = environment.node(directive.first_node_id())
     use_v1, transition = False, ConfChangeTransition.AUTO
     for key, value in directive.options():
         if key == "v1":

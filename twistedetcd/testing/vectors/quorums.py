@@ -8,12 +8,12 @@ from typing import TypeVar
 from twistedetcd.raft.quorum import (
     INFINITE_INDEX,
     VoteResult,
-    joint_index,
-    joint_vote,
-    majority_index,
-    majority_vote,
+    joint_acked_index,
+    joint_vote_result,
+    majority_acked_index,
+    majority_vote_result,
 )
-from twistedetcd.testing.vectors.syntax import CommandError, Directive, VectorError, number
+from twistedetcd.testing.vectors.syntax import CommandError, Directive, VectorError, parse_number_argument
 
 COMMANDS = frozenset({"committed", "vote"})
 _VOTE_RESULT_NAMES = {
@@ -24,7 +24,7 @@ _VOTE_RESULT_NAMES = {
 _VOTE_BY_LETTER = {"y": True, "n": False}
 _UNKNOWN_VALUE = "_"
 
-_T = TypeVar("_T")
+_VoterValueT = TypeVar("_VoterValueT")
 
 
 class QuorumRunner:
@@ -49,9 +49,9 @@ def _parse_voter_sets(directive: Directive) -> tuple[list[int], list[int] | None
     values: list[str] = []
     for argument in directive.arguments:
         if argument.key == "cfg":
-            first = list(map(number, argument.values))
+            first = list(map(parse_number_argument, argument.values))
         elif argument.key == "cfgj":
-            second = [] if argument.values == ("zero",) else list(map(number, argument.values))
+            second = [] if argument.values == ("zero",) else list(map(parse_number_argument, argument.values))
         elif argument.key in ("idx", "votes"):
             values = list(argument.values)
         else:
@@ -59,7 +59,7 @@ def _parse_voter_sets(directive: Directive) -> tuple[list[int], list[int] | None
     return first, second, values
 
 
-def _values_by_voter(ids: Sequence[int], values: Sequence[_T | None]) -> dict[int, _T]:
+def _values_by_voter(ids: Sequence[int], values: Sequence[_VoterValueT | None]) -> dict[int, _VoterValueT]:
     """Pair each distinct voter ID, in order, with its index or vote; omit voters whose value is ``None``."""
     distinct = list(dict.fromkeys(ids))
     if len(distinct) != len(values):
@@ -75,11 +75,11 @@ def _run_committed_directive(directive: Directive) -> str:
     )
     table = _format_index_table(sorted(set(ids)), acknowledged)
     if second is None:
-        index = majority_index(first, acknowledged)
+        index = majority_acked_index(first, acknowledged)
         lines = _cross_check_commit_index(first, acknowledged, index)
     else:
-        index = joint_index(first, second, acknowledged)
-        swapped = joint_index(second, first, acknowledged)
+        index = joint_acked_index(first, second, acknowledged)
+        swapped = joint_acked_index(second, first, acknowledged)
         lines = [] if swapped == index else [f"{_format_index(swapped)} <-- via symmetry"]
     return table + "".join(line + "\n" for line in [*lines, _format_index(index)])
 
@@ -93,9 +93,9 @@ def _cross_check_commit_index(
     }
     alternatives = {
         "counting": _brute_force_commit_index(voters, acknowledged),
-        "zero-joint quorum": joint_index(voters, [], acknowledged),
-        "self-joint quorum": joint_index(voters, voters, acknowledged),
-        "overlaying lower indexes": majority_index(voters, lower),
+        "zero-joint quorum": joint_acked_index(voters, [], acknowledged),
+        "self-joint quorum": joint_acked_index(voters, voters, acknowledged),
+        "overlaying lower indexes": majority_acked_index(voters, lower),
     }
     return [
         f"{_format_index(other)} <-- via {method}" for method, other in alternatives.items() if other != index
@@ -111,7 +111,7 @@ def _brute_force_commit_index(voters: Sequence[int], acknowledged: Mapping[int, 
 
 
 def _parse_positive_index(text: str) -> int:
-    value = number(text)
+    value = parse_number_argument(text)
     if not value:
         raise VectorError("an index must not be 0; write _ for one that is not known")
     return value
@@ -148,9 +148,9 @@ def _run_vote_directive(directive: Directive) -> str:
             raise VectorError(f"a vote is y, n or _, not {value!r}")
     votes = _values_by_voter([*first, *(second or [])], [_VOTE_BY_LETTER.get(value) for value in values])
     if second is None:
-        return _VOTE_RESULT_NAMES[majority_vote(first, votes)]
-    result = joint_vote(first, second, votes)
-    swapped = joint_vote(second, first, votes)
+        return _VOTE_RESULT_NAMES[majority_vote_result(first, votes)]
+    result = joint_vote_result(first, second, votes)
+    swapped = joint_vote_result(second, first, votes)
     return _VOTE_RESULT_NAMES[result] + (
         "" if swapped is result else f"\n{_VOTE_RESULT_NAMES[swapped]} <-- via symmetry"
     )

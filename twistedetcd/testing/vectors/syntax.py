@@ -44,15 +44,15 @@ class Directive:
     end_line: int
     """The line number at which the expected output ends."""
 
-    def ids(self) -> list[int]:
+    def node_ids(self) -> list[int]:
         """Return the arguments that have no value, parsed as node IDs."""
-        return [number(argument.key) for argument in self.arguments if not argument.values]
+        return [parse_number_argument(argument.key) for argument in self.arguments if not argument.values]
 
-    def first_id(self) -> int:
+    def first_node_id(self) -> int:
         """Return the first argument, parsed as a node ID."""
         if not self.arguments or self.arguments[0].values:
             raise VectorError(f"{self.command} needs the id of a node")
-        return number(self.arguments[0].key)
+        return parse_number_argument(self.arguments[0].key)
 
     def options(self) -> Iterator[tuple[str, str]]:
         """Yield a ``(key, value)`` pair for every argument value, in order."""
@@ -61,7 +61,7 @@ class Directive:
                 yield argument.key, value
 
 
-def number(text: str) -> int:
+def parse_number_argument(text: str) -> int:
     """Parse an unsigned 64-bit decimal integer, or raise `VectorError`."""
     try:
         return parse_uint(text)
@@ -69,7 +69,7 @@ def number(text: str) -> int:
         raise VectorError(str(error)) from None
 
 
-def boolean(text: str) -> bool:
+def parse_boolean_argument(text: str) -> bool:
     """Parse a boolean in any spelling that Go accepts, or raise `VectorError`."""
     try:
         return parse_bool(text)

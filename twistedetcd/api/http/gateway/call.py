@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twistedetcd.api.calls import AdaptedCall, parse_call_metadata
-from twistedetcd.api.http.gateway.mapping import SLICE_BYTES, compact_json, encode, encode_in_slices
+from twistedetcd.api.http.gateway.mapping import JSON_SLICE_BYTES, compact_json, encode, encode_in_slices
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.protocols.grpc.calls import UNREAD_LIMIT_ERROR_MESSAGE, Request
 from twistedetcd.protocols.grpc.counting import UNATTRIBUTED_TRAFFIC
@@ -36,7 +36,7 @@ HTTP_STATUS_BY_CODE = {
 """HTTP status by gRPC code; 500 for unlisted codes."""
 
 
-class _PausedBacklog:
+class _PausedWriteBacklog:
     """Counts the bytes written while the transport is paused."""
 
     def __init__(self) -> None:
@@ -57,9 +57,9 @@ class JSONCall(AdaptedCall):
     ``is_streaming`` selects a streaming response. ``run_in_slices`` encodes large responses in time slices.
     """
 
-    queue: _PausedBacklog | None = None
+    queue: _PausedWriteBacklog | None = None
     traffic = UNATTRIBUTED_TRAFFIC
-    _timeout: IDelayedCall | None = None
+    _deadline_timer: IDelayedCall | None = None
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class JSONCall(AdaptedCall):
         run_in_slices: Callable[..., Deferred[Any]],
     ) -> None:
         self._http_request = http_request
-        self._parse = response.FromString
+        self._parse_response = response.FromString
         self._is_streaming = is_streaming
         self._run_in_slices = run_in_slices
         self._unary_response: bytes | None = None
@@ -80,12 +80,12 @@ class JSONCall(AdaptedCall):
 
     def set_timeout(self, clock: IReactorTime, seconds: float) -> None:
         """Cancel the call unless it ends within ``seconds``."""
-        self._timeout = clock.callLater(
+        self._deadline_timer = clock.callLater(
             seconds, self.break_off, Code.DEADLINE_EXCEEDED, "context deadline exceeded"
         )
 
     def _cancel_timeout(self) -> None:
-        timeout, self._timeout = self._timeout, None
+        timeout, self._deadline_timer = self._deadline_timer, None
         if timeout is not None and timeout.active():
             timeout.cancel()
 
@@ -98,12 +98,12 @@ class JSONCall(AdaptedCall):
     def reply(self, message: bytes) -> None:
         if self.done:
             return
-        if len(message) <= SLICE_BYTES:
-            self._send_complete_response(200, encode(self._parse(message)))
+        if len(message) <= JSON_SLICE_BYTES:
+            self._send_complete_response(200, encode(self._parse_response(message)))
         elif not self._reserve_response_buffer(len(message)):
             self.fail(Code.RESOURCE_EXHAUSTED, UNREAD_LIMIT_ERROR_MESSAGE)
         else:
-            encoding = self._run_in_slices(encode_in_slices(self._parse(message)), call=self)
+            encoding = self._run_in_slices(encode_in_slices(self._parse_response(message)), call=self)
             self.on_cancelled = encoding.cancel
             encoding.addCallback(lambda chunks: self._send_complete_response(200, b"".join(chunks)))
             encoding.addErrback(self._on_encoding_failed)
@@ -128,7 +128,7 @@ class JSONCall(AdaptedCall):
         if not self._is_streaming:
             self._unary_response = message
             return 0
-        return self._write(b'{"result":%b}\n' % encode(self._parse(message)))
+        return self._write_body_line(b'{"result":%b}\n' % encode(self._parse_response(message)))
 
     def finish(self, trailers: Sequence[Header] = ()) -> None:
         if not self._is_streaming:
@@ -152,7 +152,7 @@ class JSONCall(AdaptedCall):
             self._send_complete_response(status, compact_json(error))
             return
         self._start_response(status)
-        self._write(b'{"error":%b}\n' % compact_json(error))
+        self._write_body_line(b'{"error":%b}\n' % compact_json(error))
         self._finish_response()
 
     def break_off(self, code: Code, message: str) -> None:
@@ -180,7 +180,7 @@ class JSONCall(AdaptedCall):
         if self._is_streaming:
             self._http_request.registerProducer(self, True)
 
-    def _write(self, line: bytes) -> int:
+    def _write_body_line(self, line: bytes) -> int:
         self._start_response(200)
         self.traffic.sent_bytes += len(line)
         self._http_request.write(line)
@@ -207,7 +207,7 @@ class JSONCall(AdaptedCall):
 
     def pauseProducing(self) -> None:
         """Apply backpressure, because the client is not reading the response."""
-        self.queue = self.queue or _PausedBacklog()
+        self.queue = self.queue or _PausedWriteBacklog()
 
     def resumeProducing(self) -> None:
         """Notify the receiver that the send buffer has drained."""

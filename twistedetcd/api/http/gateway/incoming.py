@@ -14,7 +14,7 @@ from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc.calls import Method
 
 _JSON_WHITESPACE = b" \t\r\n"
-_DELIMITERS = re.compile(rb'["{}\[\]]|\\.', re.DOTALL)
+_JSON_DELIMITER_PATTERN = re.compile(rb'["{}\[\]]|\\.', re.DOTALL)
 """Tokens that delimit JSON documents, and escape sequences to skip."""
 
 
@@ -31,7 +31,7 @@ class DocumentSplitter:
         """Yield the documents that a non-empty chunk completes, then any input that is not an object."""
         document_start = 0
         offset = int(self._in_escape)
-        for delimiter in _DELIMITERS.finditer(data, offset):
+        for delimiter in _JSON_DELIMITER_PATTERN.finditer(data, offset):
             token, offset = delimiter[0], delimiter.end()
             if self._in_string:
                 self._in_string = token != b'"'
@@ -79,8 +79,8 @@ class RequestBodyDecoder:
         self._client_streaming = client_streaming
         self._message_bytes_max = message_bytes_max
         self._document_bytes_max = document_bytes_max
-        self._documents = DocumentSplitter()
-        self._ended = False
+        self._document_splitter = DocumentSplitter()
+        self._request_ended = False
         if client_streaming:
             assert method.stream is not None, "a client-streaming method needs a stream handler"
             call.receiver = method.stream(call)
@@ -89,13 +89,13 @@ class RequestBodyDecoder:
         """Process a body chunk and return the number of bytes still buffered."""
         if self._is_finished:
             return 0
-        for document in self._documents.split(data):
+        for document in self._document_splitter.split(data):
             self._handle_document(document)
             if self._is_finished:
                 return 0
-        buffered = len(self._documents.buffer)
+        buffered = len(self._document_splitter.buffer)
         if buffered > self._document_bytes_max:
-            self._refuse(
+            self._fail_resource_exhausted(
                 f"grpc: received message larger than max ({buffered} vs. {self._document_bytes_max})"
             )
             return 0
@@ -103,13 +103,13 @@ class RequestBodyDecoder:
 
     def half_closed(self) -> None:
         """Finish the body. Truncated JSON is invalid; an empty unary body is an empty request."""
-        if not self._is_finished and (self._documents.buffer or not self._client_streaming):
-            self._handle_document(bytes(self._documents.buffer) or b"{}")
+        if not self._is_finished and (self._document_splitter.buffer or not self._client_streaming):
+            self._handle_document(bytes(self._document_splitter.buffer) or b"{}")
         self._end_request()
 
     @property
     def _is_finished(self) -> bool:
-        return self._ended or self._call.done
+        return self._request_ended or self._call.done
 
     def _handle_document(self, document: bytes) -> None:
         self._call.traffic.requests += 1
@@ -125,16 +125,16 @@ class RequestBodyDecoder:
             return
         message = request.SerializeToString()
         if len(message) > self._message_bytes_max:
-            self._refuse(
+            self._fail_resource_exhausted(
                 f"grpc: received message larger than max ({len(message)} vs. {self._message_bytes_max})"
             )
         elif self._client_streaming:
             (self._call.receiver or NULL_RECEIVER).message_received(message)
         else:
-            self._ended = True
-            self._serve(message)
+            self._request_ended = True
+            self._serve_single_request(message)
 
-    def _serve(self, message: bytes) -> None:
+    def _serve_single_request(self, message: bytes) -> None:
         """Serve a call that has one request."""
         if self._method.unary is not None:
             self._method.unary(self._call, message)
@@ -148,9 +148,9 @@ class RequestBodyDecoder:
 
     def _end_request(self) -> None:
         if not self._is_finished:
-            self._ended = True
-            self._documents.buffer.clear()
+            self._request_ended = True
+            self._document_splitter.buffer.clear()
             (self._call.receiver or NULL_RECEIVER).half_closed()
 
-    def _refuse(self, reason: str) -> None:
+    def _fail_resource_exhausted(self, reason: str) -> None:
         self._call.break_off(Code.RESOURCE_EXHAUSTED, reason)

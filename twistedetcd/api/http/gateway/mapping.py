@@ -31,7 +31,7 @@ _QUOTED_INTEGER_TYPES = {
     FieldDescriptor.TYPE_UINT64,
 }  # JSON's numbers have 53 bits
 _JSON_WHITESPACE = " \t\r\n"
-SLICE_BYTES = 128 * 1024
+JSON_SLICE_BYTES = 128 * 1024
 """Bytes encoded per time slice: about 3 ms with small keys."""
 
 
@@ -43,12 +43,12 @@ class _JSONObjectPairs(list[tuple[str, Any]]):
     """A JSON object stored as name-value pairs, so that duplicate names can be detected."""
 
 
-def _reject_constant(text: str) -> None:
+def _reject_nan_or_infinity(text: str) -> None:
     raise MappingError(f"proto: syntax error: unexpected token {text}")
 
 
-_DECODER = json.JSONDecoder(
-    object_pairs_hook=_JSONObjectPairs, parse_float=Decimal, parse_constant=_reject_constant
+_JSON_DECODER = json.JSONDecoder(
+    object_pairs_hook=_JSONObjectPairs, parse_float=Decimal, parse_constant=_reject_nan_or_infinity
 )
 
 
@@ -65,7 +65,7 @@ def parse_documents(body: bytes) -> Iterator[Any]:
         if offset == end:
             return
         try:
-            document, offset = _DECODER.raw_decode(text, offset)
+            document, offset = _JSON_DECODER.raw_decode(text, offset)
         except json.JSONDecodeError as error:
             raise MappingError(f"proto: syntax error in JSON: {error}") from error
         except RecursionError:
@@ -82,20 +82,20 @@ def parse_documents(body: bytes) -> Iterator[Any]:
 # Decoding.
 
 
-class _Field(NamedTuple):
+class _FieldParser(NamedTuple):
     descriptor: FieldDescriptor
     read: Callable[[Any], Any]
     """Converts a JSON value; ``None`` leaves the field unset."""
 
 
 @cache
-def _fields_by_name(message: Descriptor) -> Mapping[str, _Field]:
+def _fields_by_name(message: Descriptor) -> Mapping[str, _FieldParser]:
     """Index a message type's fields by their protobuf and JSON names."""
     fields_by_name = {}
     for field in message.fields:
         fields_by_name[field.name] = fields_by_name[field.camelcase_name] = fields_by_name[
             field.json_name
-        ] = _Field(field, _field_reader(field))
+        ] = _FieldParser(field, _build_field_parser(field))
     return fields_by_name
 
 
@@ -108,7 +108,7 @@ def decode(document: Any, message: Message) -> None:
     """
     if not isinstance(document, _JSONObjectPairs):
         raise MappingError(f"proto: syntax error: unexpected token {json.dumps(document, default=str)[:20]}")
-    fields: Mapping[str, _Field] = _fields_by_name(message.DESCRIPTOR)
+    fields: Mapping[str, _FieldParser] = _fields_by_name(message.DESCRIPTOR)
     seen: set[Any] = set()
     for name, value in document:
         field = fields.get(name)
@@ -127,7 +127,7 @@ def decode(document: Any, message: Message) -> None:
         _set_field(message, field, value)
 
 
-def _set_field(message: Message, field: _Field, value: Any) -> None:
+def _set_field(message: Message, field: _FieldParser, value: Any) -> None:
     descriptor, name = field.descriptor, field.descriptor.name
     is_message = descriptor.message_type is not None
     if is_repeated(descriptor):
@@ -160,7 +160,7 @@ def _invalid_value_error(field: FieldDescriptor, value: Any) -> MappingError:
     )
 
 
-def _field_reader(field: FieldDescriptor) -> Callable[[Any], Any]:
+def _build_field_parser(field: FieldDescriptor) -> Callable[[Any], Any]:
     kind = field.type
     if kind in _INTEGER_TYPES:
         _, lowest, highest = _INTEGER_TYPES[kind]
@@ -296,12 +296,12 @@ def encode_in_slices(message: Message) -> Work[list[bytes]]:
         for element in value if is_repeated(field) else (value,):
             chunks.append(start)
             start = b","
-            if element.ByteSize() > SLICE_BYTES:
+            if element.ByteSize() > JSON_SLICE_BYTES:
                 chunks += yield from encode_in_slices(element)
                 continue
             chunks.append(encode(element))
             length += len(chunks[-1])
-            if length > SLICE_BYTES:
+            if length > JSON_SLICE_BYTES:
                 length = 0
                 yield
         if is_repeated(field):

@@ -18,15 +18,15 @@ from twistedetcd.errors import Code
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.grpc.counting import ClientTrafficLookup, unattributed_traffic
-from twistedetcd.protocols.grpc.metadata import text, timeout_seconds
+from twistedetcd.protocols.grpc.metadata import header_text, parse_grpc_timeout
 from twistedetcd.protocols.grpc.request_headers import TIMEOUT_HEADER
-from twistedetcd.protocols.http1.websocket import HandshakeError, WebSocket, asks_for_websocket
+from twistedetcd.protocols.http1.websocket import WebSocket, WebSocketHandshakeError, asks_for_websocket
 from twistedetcd.protocols.http2.hpack import Header
 from twistedetcd.server.member import EtcdServer
 
 _METADATA_HEADER_PREFIX = b"grpc-metadata-"
 _BEARER_PREFIX = "Bearer"
-_COMMON_NAME_ERROR = (
+_COMMON_NAME_REJECTED_MESSAGE = (
     b"CommonName of client sending a request against gateway will be ignored and not used as expected\n"
 )
 
@@ -51,19 +51,19 @@ class Gateway(Page):
     ) -> None:
         super().__init__(member)
         self._grpc_methods = methods
-        self._traffic_of = traffic_of
+        self._traffic_counters_of = traffic_of
         self._message_bytes_max = message_bytes_max
-        self._certificates = certificates
+        self._uses_client_cert_auth = certificates
         self.body_bytes_max = 2 * message_bytes_max
 
     def serves(self, path: bytes) -> bool:
         return True
 
     def get(self, request: Any) -> bytes | int:
-        if self._certificates and self._member.auth.enabled and _has_common_name(request):
+        if self._uses_client_cert_auth and self._member.auth.enabled and _has_common_name(request):
             request.setResponseCode(400)
             request.setHeader(b"Content-Type", b"text/plain; charset=utf-8")
-            return _COMMON_NAME_ERROR
+            return _COMMON_NAME_REJECTED_MESSAGE
         if request.path == b"/v3":
             request.setResponseCode(307)
             request.setHeader(b"Location", b"/v3/")
@@ -73,7 +73,7 @@ class Gateway(Page):
             return self._dispatch(request, request.getClientAddress())
         try:
             socket = WebSocket(request, (_BEARER_PREFIX,))
-        except HandshakeError:
+        except WebSocketHandshakeError:
             request.setHeader(b"Sec-Websocket-Version", b"13")
             return error(request, 400, b"Bad Request\n")
         _copy_websocket_token(socket.requestHeaders, request)
@@ -85,24 +85,24 @@ class Gateway(Page):
 
     def is_stream(self, path: bytes) -> bool:
         """Return whether a path maps to a client-streaming method."""
-        method_path = _route(path)
+        method_path = _grpc_path_for_url(path)
         return method_path is not None and METHODS[method_path].client_streaming
 
-    def _identify(self, call: JSONCall, peer: object) -> None:
+    def _set_call_origin(self, call: JSONCall, peer: object) -> None:
         call.connection = CallOrigin(None, peer)
-        call.traffic = self._traffic_of(call)
+        call.traffic = self._traffic_counters_of(call)
 
     def _dispatch(self, request: Any, peer: object) -> bytes | int:
-        method_path = _route(request.path)
+        method_path = _grpc_path_for_url(request.path)
         if method_path is None:
             return _error_response(request, 404, Code.NOT_FOUND, "Not Found")
         if request.method != b"POST":
             return _error_response(request, 501, Code.UNIMPLEMENTED, "Method Not Allowed")
         timeout = request.requestHeaders.getRawHeaders(TIMEOUT_HEADER, [b""])[0]
-        seconds, problem = timeout_seconds(timeout) if timeout else (0, None)
+        seconds, problem = parse_grpc_timeout(timeout) if timeout else (0, None)
         if problem:
             return _error_response(
-                request, 400, Code.INVALID_ARGUMENT, f"invalid grpc-timeout: {text(timeout)}"
+                request, 400, Code.INVALID_ARGUMENT, f"invalid grpc-timeout: {header_text(timeout)}"
             )
         spec, grpc_method = METHODS[method_path], self._grpc_methods[method_path.encode()]
         call = JSONCall(
@@ -112,7 +112,7 @@ class Gateway(Page):
             spec.server_streaming,
             self._member.continue_long_read,
         )
-        self._identify(call, peer)
+        self._set_call_origin(call, peer)
         if seconds:  # as in etcd's gateway, zero means no timeout
             call.set_timeout(self._member.clock, seconds)
         incoming = RequestBodyDecoder(
@@ -128,8 +128,8 @@ class Gateway(Page):
 
     def _cache_handler(self, request: Any) -> None:
         """Cache a handler so that requests with identical headers skip header parsing."""
-        method_path = _route(request.path)
-        if method_path is None or self._certificates or request.method != b"POST":
+        method_path = _grpc_path_for_url(request.path)
+        if method_path is None or self._uses_client_cert_auth or request.method != b"POST":
             return
         grpc_method = self._grpc_methods[method_path.encode()]
         if grpc_method.unary is None or request.requestHeaders.hasHeader(TIMEOUT_HEADER):
@@ -138,7 +138,7 @@ class Gateway(Page):
 
         def serve(http_request: Any, body: bytes) -> None:
             call = JSONCall(http_request, grpc_request, spec.response, False, self._member.continue_long_read)
-            self._identify(call, http_request.getClientAddress())
+            self._set_call_origin(call, http_request.getClientAddress())
             incoming = RequestBodyDecoder(
                 call, grpc_method, spec.request, False, self._message_bytes_max, self.body_bytes_max
             )
@@ -148,7 +148,7 @@ class Gateway(Page):
         request.cache_headers(serve)
 
 
-def _route(path: bytes) -> str | None:
+def _grpc_path_for_url(path: bytes) -> str | None:
     return ROUTES.get(path.lstrip(b"/").partition(b"/")[2].decode("latin-1"))
 
 

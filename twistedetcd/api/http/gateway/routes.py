@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-_PATHS = """
+_ROUTE_TABLE_TEXT = """
     kv/range                        etcdserverpb.KV/Range
     kv/put                          etcdserverpb.KV/Put
     kv/deleterange                  etcdserverpb.KV/DeleteRange
@@ -66,6 +66,6 @@ _PATHS = """
 """
 
 ROUTES: Mapping[str, str] = MappingProxyType(
-    {path: f"/{method}" for path, method in (line.split() for line in _PATHS.strip().splitlines())}
+    {path: f"/{method}" for path, method in (line.split() for line in _ROUTE_TABLE_TEXT.strip().splitlines())}
 )
 """gRPC method by URL path after ``/v3/``. All routes use POST."""
